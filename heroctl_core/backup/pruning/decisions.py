@@ -13,7 +13,13 @@ from ..health.restore_test_history import filter_readable_destinations
 from ..naming.ownership import Owner
 from ..storage.base import ListedObject, ObjectHead
 from .facts import LocationFacts, RetentionRecords
-from .retention import NEWEST_VERIFIED, RetentionFacts, RetentionPlan, plan_retention
+from .retention import (
+    NEWEST_VERIFIED,
+    RetentionFacts,
+    RetentionPlan,
+    find_deciding_snapshots,
+    plan_retention,
+)
 from .segment_retention import SegmentPrunePlan, plan_segment_deletion
 
 
@@ -23,8 +29,17 @@ def plan_snapshots(facts: LocationFacts, *, awaits_last_run: bool = True) -> Ret
     Without `awaits_last_run`, a last run that has no verified copy here does not block the plan.
     """
     records = facts.records
+    known = replace(_reduce_facts(facts), awaits_last_run=awaits_last_run)
+    plan = plan_retention([*facts.sizes, *facts.lost], facts.policy, records.now_ms, known)
+    # A blocked plan shows no deletions, so confirming it must not release any.
+    ends_hold = facts.ignores_hold and records.active_hold is not None and not plan.blocked
+    return replace(plan, ends_hold=ends_hold)
+
+
+def _reduce_facts(facts: LocationFacts) -> RetentionFacts:
+    records = facts.records
     evidence = records.evidence
-    known = RetentionFacts(
+    return RetentionFacts(
         owner=records.owner,
         verified=facts.infer_verified(),
         last_run=records.last_run,
@@ -36,12 +51,15 @@ def plan_snapshots(facts: LocationFacts, *, awaits_last_run: bool = True) -> Ret
         unreadable_records=records.unreadable,
         other_nodes=records.list_other_directories() if records.is_local else (),
         policy_age_ms=records.policy_age.age_ms,
-        awaits_last_run=awaits_last_run,
+        may_lose_policy_age=records.follows_automatic_recovery,
     )
-    plan = plan_retention([*facts.sizes, *facts.lost], facts.policy, records.now_ms, known)
-    # A blocked plan shows no deletions, so confirming it must not release any.
-    ends_hold = facts.ignores_hold and records.active_hold is not None and not plan.blocked
-    return replace(plan, ends_hold=ends_hold)
+
+
+def find_snapshots_to_read(facts: LocationFacts) -> set[str]:
+    """Return the snapshots that a quick check has left unread, although the plan relies on them."""
+    now_ms = facts.records.now_ms
+    deciding = find_deciding_snapshots(facts.sizes, facts.policy, now_ms, _reduce_facts(facts))
+    return deciding & facts.timelines.unread
 
 
 def relax_plan_if_full(facts: LocationFacts, usual: RetentionPlan) -> RetentionPlan | None:

@@ -77,6 +77,23 @@ class RetentionRecords:
         return next(iter(self.runs), None)
 
     @property
+    def last_run_snapshot(self) -> JudgedArchive | None:
+        """The snapshot of the newest run, if it has a good copy here."""
+        run = self.last_run
+        return self.find_verified().get(run.archive or "") if run else None
+
+    @property
+    def is_pass_due(self) -> bool:
+        """Whether the newest run's snapshot is here, and no recorded pass has followed it."""
+        run = self.last_run
+        last = self.last_result
+        if run is None or self.last_run_snapshot is None:
+            return False
+        if last is None or is_future_dated(last.time_ms, self.now_ms):
+            return True
+        return last.time_ms < run.started_ms
+
+    @property
     def active_hold(self) -> RetentionHold | None:
         """The hold after the last restore, unless an operator has ended it here."""
         return None if self.hold is None or self.location in self.hold.ended_at else self.hold

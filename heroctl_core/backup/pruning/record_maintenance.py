@@ -27,14 +27,16 @@ class RecordMaintenance:
     read_records: Callable[[], RetentionRecords]
     gather_facts: Callable[[TimelineCheck], LocationFacts]
 
-    def reconcile(self, timelines: TimelineCheck, owner: Owner, now_ms: int) -> None:
-        """Update the records from a listing. The snapshots of abandoned timelines are left out."""
+    def reconcile(
+        self, timelines: TimelineCheck, owner: Owner, now_ms: int, ignored: Collection[str] = ()
+    ) -> None:
+        """Update the records from a listing. Abandoned and `ignored` snapshots get no new one."""
         reconcile(
             self.backups,
             self.storage,
             owner,
             now_ms,
-            timelines.abandoned,
+            timelines.abandoned.union(ignored),
             self.has_moved,
             forget_expired=lambda missing: self._forget_expired_missing_copies(timelines, missing),
         )

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from itertools import chain
+from itertools import chain, product
 from typing import TYPE_CHECKING, Final
 
 from ...base.clock import CLOCK_SKEW_MS, DAY_MS, is_future_dated, rfc3339
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from ...responses.backups import ArchiveVerdictJson, RetentionPlanJson
 
 NEWEST_VERIFIED: Final = "the newest verified backup"
+_END_OF_TIME_MS: Final = 2**62
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +117,7 @@ class RetentionFacts:
         unreadable_records: The backup records that this node cannot decode.
         other_nodes: The snapshots in each other node's directory, if this is a node's directory.
         policy_age_ms: How long the policy has applied to regular backups.
+        may_lose_policy_age: Whether the next start may be on an empty disk, which resets that age.
         awaits_last_run: Whether deletions require a verified snapshot of `last_run`.
     """
 
@@ -130,6 +132,7 @@ class RetentionFacts:
     unreadable_records: Collection[str] = ()
     other_nodes: Sequence[Sequence[str]] = ()
     policy_age_ms: int = 0
+    may_lose_policy_age: bool = False
     awaits_last_run: bool = True
 
 
@@ -294,6 +297,9 @@ def find_veto(
     if facts.policy_age_ms >= policy.days * DAY_MS:
         return None
     if reason := _describe_excessive_deletion(snapshots, kept, policy, now_ms):
+        if not facts.may_lose_policy_age:
+            period = format_count(policy.days, "day")
+            reason += f"; retention resumes by itself after {period} of regular backups"
         return _Veto(reason, is_overridable=True, ends_with_policy_age=True)
     return None
 
@@ -334,6 +340,28 @@ def build_plan(
     if veto.is_overridable:
         return replace(plan, doubt=veto.reason, _awaits_policy_age=veto.ends_with_policy_age)
     return replace(plan, blocked=veto.reason)
+
+
+def find_deciding_snapshots(
+    names: Iterable[str], policy: RetentionPolicy, now_ms: int, facts: RetentionFacts
+) -> set[str]:
+    """Return the snapshots that take a limited place, such as the base or the last of a month.
+
+    If one of them were damaged or abandoned, `find_kept` would keep another in its place. The
+    condition of any other snapshot cannot save one from deletion.
+    """
+    snapshots = _group_snapshots(names, now_ms, facts)
+    policies = {policy}
+    if facts.hold is not None and facts.hold.policy is not None:
+        policies.add(facts.hold.policy)
+    deciding = set[str]()
+    for rules, candidates in product(policies, (snapshots.past, snapshots.past_history)):
+        deciding.update(_find_snapshots_kept_by_policy(candidates, rules, _END_OF_TIME_MS))
+        since_ms = now_ms - rules.changes_days * DAY_MS
+        bases = [archive for archive in candidates if archive.parsed.created_ms <= since_ms]
+        verified_bases = [archive for archive in bases if archive.verified]
+        deciding.update(archive.name for archive in (*bases[:1], *verified_bases[:1]))
+    return deciding
 
 
 def get_policy_in_force(
@@ -615,8 +643,7 @@ def _describe_excessive_deletion(
         return None
     return (
         f"{expired} of {total} backups would be deleted in one pass, which suggests a changed "
-        "retention policy or a wrong clock; retention resumes by itself after "
-        f"{format_count(policy.days, 'day')} of regular backups"
+        "retention policy or a wrong clock"
     )
 
 

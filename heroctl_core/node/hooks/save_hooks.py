@@ -2,7 +2,8 @@
 
 `before_save` usually writes the service's data into rows. It is skipped before `open` has returned,
 because the program is not ready, and before `after_restore` has finished, because it would write
-the old data over the restored rows.
+the old data over the restored rows. It is also skipped once `close` has waited for the user's
+tasks, because the node then refuses writes, and the program may have closed what the hook uses.
 """
 
 from __future__ import annotations
@@ -25,7 +26,11 @@ log = logging.getLogger("heroctl.backup")
 
 
 class ExtensionSaveHooks:
-    """The `SaveHooks` of a running node. Thread-safe, and works on the calling thread."""
+    """The `SaveHooks` of a running node. Thread-safe, and works on the calling thread.
+
+    Attributes:
+        is_stopping: Whether `close` has waited for the user's tasks. The runner sets it.
+    """
 
     def __init__(
         self,
@@ -35,6 +40,7 @@ class ExtensionSaveHooks:
         opening: Opening,
         is_restore_pending: Callable[[str], bool],
     ) -> None:
+        self.is_stopping = False
         self._replicator = replicator
         self._extensions = extensions
         self._calls = calls
@@ -44,30 +50,35 @@ class ExtensionSaveHooks:
     def call_before_save(self) -> dict[str, str]:
         """Call each `before_save` that may run, and return why the others were skipped, by name."""
         extensions = [item for item in self._extensions if item.before_save is not _do_nothing]
-        if extensions and not self._opening.wait():
+        if extensions and not (self.is_stopping or self._opening.wait()):
             return {extension.name: NOT_OPENED for extension in extensions}
         self._wait_for_restore_hooks(extensions)
-        skipped = {}
-        for extension in extensions:
-            if self._is_restore_pending(extension.name):
-                skipped[extension.name] = "after_restore has not succeeded yet"
-            else:
-                self._call_before_save(extension)
-        return skipped
+        causes = {extension.name: self._try_before_save(extension) for extension in extensions}
+        return {name: cause for name, cause in causes.items() if cause}
 
     def _wait_for_restore_hooks(self, extensions: Sequence[Extension]) -> None:
         names = [item.name for item in extensions if item.after_restore is not _do_nothing]
-        if not names:
+        if not names or self.is_stopping:
             return
         # This member may not have applied a restore yet. A snapshot must work without a quorum.
         with suppress(NotApplied):
             wait_until_current(self._replicator)
-        wait_until(lambda: not any(map(self._is_restore_pending, names)), SETTLE_S)
+        wait_until(
+            lambda: self.is_stopping or not any(map(self._is_restore_pending, names)), SETTLE_S
+        )
 
-    def _call_before_save(self, extension: Extension) -> None:
+    def _try_before_save(self, extension: Extension) -> str | None:
+        """Call one hook, or return why the snapshot goes without it."""
+        if self.is_stopping:
+            return _warn_about_earlier_rows(extension, "before_save is not called")
+        if self._is_restore_pending(extension.name):
+            return "after_restore has not succeeded yet"
         try:
             self._calls.run(extension.name, "before_save", extension.before_save)
         except BaseException as error:
+            if self.is_stopping and not is_process_exit(error):
+                outcome = f"before_save failed: {describe_error(error)}"
+                return _warn_about_earlier_rows(extension, outcome)
             if isinstance(error, HeroctlError) or is_process_exit(error):
                 raise
             cause = describe_error(error)
@@ -75,6 +86,7 @@ class ExtensionSaveHooks:
                 f"the before_save hook of extension {extension.name} failed: {cause}",
                 hint="nothing was saved: check the service's log for the cause",
             ) from redact_exception(error)
+        return None
 
     def call_after_save(self, revision: int) -> None:
         """Call each `after_save`, and log its exception."""
@@ -84,3 +96,12 @@ class ExtensionSaveHooks:
                 self._calls.run(extension.name, "after_save", hook)
             except BaseException as error:  # noqa: BLE001 - it must not discard the archive
                 log_callback_error(log, f"the after_save hook of extension {extension.name}", error)
+
+
+def _warn_about_earlier_rows(extension: Extension, outcome: str) -> str:
+    log.warning(
+        "this node is closing, so its snapshot has the rows of extension %s as they are; %s",
+        extension.name,
+        outcome,
+    )
+    return "the node is closing"

@@ -143,15 +143,15 @@ def test_standalone_node_warns_if_it_closes_before_its_first_snapshot(
 ) -> None:
     arguments = build_arguments(tmp_path)
     with monkeypatch.context() as patch:
-        patch.setattr(RunPlanner, "run_due", lambda _: None)  # The program is always faster.
+        patch.setattr(RunPlanner, "run_due", lambda _: None)  # The snapshot never begins.
         with ControlPlane.open(**arguments) as node:
             node.settings.put("a", 1)
         node.close()
-    assert caplog.text.count("before its first snapshot") == 1
-    assert "backups.flush()" in caplog.text
+    assert caplog.text.count("before its due snapshot") == 1
+    assert "backups.run()" in caplog.text
 
     caplog.clear()
     with ControlPlane.open(**arguments) as node:
-        node.backups.flush()
+        node.backups.run()
     ControlPlane.open(**arguments).close()
-    assert "before its first snapshot" not in caplog.text
+    assert "before its due snapshot" not in caplog.text

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import math
 import threading
 from collections import deque
 
 from heroctl_core.backup.inventory import catalog
 from heroctl_core.backup.pruning.prune import DELETE_THREADS, delete_within_time_limit
-from heroctl_core.backup.runs import urgency as urgency_module
 from heroctl_core.backup.runs.urgency import Urgency
 from heroctl_core.backup.storage.base import PARALLEL_READS
 from tests.harness.backups.monitored_leader import MonitoredLeader
@@ -16,20 +14,20 @@ from tests.harness.in_memory.memory_storage import MemoryStorage
 from tests.harness.polling import DEADLINE_S
 
 
-def test_node_that_closes_right_after_opening_still_begins_its_checks(monkeypatch):
-    monkeypatch.setattr(urgency_module, "_CLOSING_GRACE_S", math.inf)
+def test_checks_run_while_a_node_opens_and_never_begin_once_it_closes():
     urgency = Urgency()
+    checks = []
     urgency.extend(DEADLINE_S, is_closing=False)
     assert urgency.is_opening()
+    urgency.run_until_closing([lambda: checks.append("opening")])
     urgency.extend(DEADLINE_S, is_closing=True)
+    urgency.extend(DEADLINE_S, is_closing=False)
     assert not urgency.is_opening()
-    has_run = threading.Event()
-    urgency.run_until_closing([has_run.set])
-    assert has_run.is_set()
+    urgency.run_until_closing([lambda: checks.append("closing")])
+    assert checks == ["opening"]
 
 
 def test_closing_drops_the_queued_reads_of_a_survey(tmp_path, monkeypatch):
-    monkeypatch.setattr(urgency_module, "_CLOSING_GRACE_S", 0.0)
     leader = MonitoredLeader(tmp_path)
     for generation in range(1, PARALLEL_READS + 3):
         leader.plant(((generation, "a" * 16),), generation)
@@ -59,7 +57,6 @@ def test_closing_drops_the_queued_reads_of_a_survey(tmp_path, monkeypatch):
 
 
 def test_closing_stops_the_deletion_of_segments(monkeypatch):
-    monkeypatch.setattr(urgency_module, "_CLOSING_GRACE_S", 0.0)
     urgency = Urgency()
     storage = MemoryStorage("far")
     monkeypatch.setattr(storage, "delete", lambda _: urgency.extend(DEADLINE_S, is_closing=True))

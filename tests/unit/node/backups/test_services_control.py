@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import closing
 from dataclasses import replace
 from unittest.mock import Mock
@@ -12,6 +13,7 @@ from heroctl_core.backup.continuous.final_upload import FinalUpload
 from heroctl_core.backup.continuous.segment_writer import SegmentWriter
 from heroctl_core.backup.continuous.service import ContinuousBackupService
 from heroctl_core.backup.inventory.destination_records import update_destination_records
+from heroctl_core.backup.runs.due_work import DueWork
 from heroctl_core.backup.runs.scheduler import Scheduler
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.catalogue.records.backup_records import (
@@ -19,6 +21,8 @@ from heroctl_core.catalogue.records.backup_records import (
     Copy,
     CopyState,
     RestoreTest,
+    Run,
+    RunState,
     Verdict,
 )
 from heroctl_core.catalogue.records.backup_store import change_damage
@@ -235,19 +239,55 @@ def test_only_an_unconfirmed_node_without_writes_skips_the_last_upload(
     assert final_upload.called is is_needed
 
 
-def test_closing_node_warns_if_its_only_snapshot_is_damaged(site, monkeypatch, caplog):
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_closing_node_warns_if_its_only_snapshot_is_damaged(site, monkeypatch, caplog, is_damaged):
     monkeypatch.setattr(ContinuousBackupService, "start", lambda _: None)
-    site.config = replace(site.config, _is_from_arguments=True)
     site.backups.start()
+    now_ms = site.node.replicator.clock_ms()
+    site.node.backups._put_run(Run(now_ms, now_ms, CLUSTER, "m1", state=RunState.DONE, archive="a"))
     archive = Archive("a", "c", 1, 1, 1, 1, "ab", copies={"far": Copy(CopyState.OK, 1)})
     site.node.backups._change_archive("a", lambda _: archive)
-    site.backups.warn_if_nothing_is_stored()
-    assert "may not be restorable" not in caplog.text
-    finding = DamageFinding("snapshot", "a", 1, 0, 1, 1, "verification")
-    change_damage(site.node.backups, "far", lambda damage: damage.add([finding]))
-    site.backups.warn_if_nothing_is_stored()
-    assert "may not be restorable" in caplog.text
+    if is_damaged:
+        finding = DamageFinding("snapshot", "a", 1, 0, 1, 1, "verification")
+        change_damage(site.node.backups, "far", lambda damage: damage.add([finding]))
     assert site.backups.request_first_snapshot()  # Damage must not delay the next start.
+    site.backups.close()
+    assert ("before its due snapshot is stored intact" in caplog.text) is is_damaged
+
+
+@pytest.mark.parametrize(
+    ("situation", "does_work", "warns"),
+    [
+        ("sole", True, True),
+        ("interrupted", False, True),
+        ("hanging", False, True),
+        ("unconfirmed", False, True),
+        ("rehearsal", False, False),
+        ("peers", False, False),
+        ("members", False, False),
+    ],
+)
+def test_only_a_sole_node_waits_for_its_due_work(
+    site, monkeypatch, caplog, situation, does_work, warns
+):
+    monkeypatch.setattr(ContinuousBackupService, "start", lambda _: None)
+    monkeypatch.setattr(DueWork, "finish", finish := Mock())
+    is_hanging = situation == "hanging"
+    monkeypatch.setattr(ContinuousBackupService, "has_hanging_destination", lambda _: is_hanging)
+    match situation:
+        case "unconfirmed":
+            site.set_status(fencing="unconfirmed")
+        case "rehearsal":
+            monkeypatch.setattr(type(site.node.replicator.machine), "is_rehearsal", True)
+        case "peers":
+            raft = replace(site.config.raft, peers={"other": "10.0.0.2:7101"})
+            site.config = replace(site.config, raft=raft)
+        case "members":
+            site.set_status(members=site.node.replicator.status().members * 2)
+    site.backups.start()
+    site.backups.close(0, None if situation == "interrupted" else time.monotonic() + DEADLINE_S)
+    assert finish.called is does_work
+    assert ("before its due snapshot" in caplog.text) is warns
 
 
 def test_close_does_not_wait_for_an_uploader_that_an_interrupted_close_has_stopped(

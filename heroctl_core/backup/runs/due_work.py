@@ -1,0 +1,113 @@
+"""Finish the backup work that is due when a sole node closes, or warn that it is unfinished.
+
+A program that opens the node, writes and closes ends before the backup threads have done anything.
+Unless `close` waits for them, it never stores another snapshot, and never deletes one.
+
+The existing threads do the work, because Python 3.12 starts none in an `atexit` function. What is
+due follows from the backup records, so a close with nothing due sends no request.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Final, Protocol
+
+from ...base.cancellation import cancellation_scope
+from ...base.deadlines import limit_wait
+from ...errors import Interrupted
+
+_POLL_S: Final = 0.005
+
+log: Final = logging.getLogger("heroctl.backup")
+
+
+class LocationWork(Protocol):
+    """What the backup records show about a destination, or the node's own directory."""
+
+    name: str
+
+    def is_snapshot_missing(self) -> bool:
+        """Check whether the last run's snapshot has no good copy here."""
+
+    def is_pass_due(self) -> bool:
+        """Check whether retention has yet to follow that snapshot."""
+
+
+class Rounds:
+    """The rounds in which one backup thread does its work. Setting `wakeup` ends its pause."""
+
+    def __init__(self) -> None:
+        self.wakeup = threading.Event()
+        self.began_s = -math.inf  # The monotonic time at which the last complete round began.
+
+    @contextmanager
+    def track(self) -> Iterator[None]:
+        """Count the block as one round."""
+        began_s = time.monotonic()
+        yield
+        self.began_s = began_s
+
+
+class DueWork:
+    """The last work of a closing sole node: the due snapshot, its upload, and then retention."""
+
+    def __init__(self, is_run_due: Callable[[], bool]) -> None:
+        self.planner_rounds = Rounds()
+        self._is_run_due = is_run_due
+        self._locations: dict[LocationWork, Rounds] = {}
+        self._is_finishing = False
+
+    def add_location(self, location: LocationWork) -> Rounds:
+        """Add a location, and return the rounds of its thread."""
+        return self._locations.setdefault(location, Rounds())
+
+    def run_while_finishing(self, task: Callable[[], object]) -> None:
+        """Run a task only if `finish` is waiting, and cancel it when that wait ends."""
+        with suppress(Interrupted), cancellation_scope(self._raise_unless_finishing):
+            task()
+
+    def _raise_unless_finishing(self) -> None:
+        if not self._is_finishing:
+            raise Interrupted("this node is closing")
+
+    def finish(self) -> None:
+        """Wait for one attempt at each due step, until the current deadline."""
+        try:
+            self._is_finishing = True
+            if self._is_run_due():
+                _wait_for_new_rounds([self.planner_rounds])
+            due = [e for e in self._locations if e.is_snapshot_missing() or e.is_pass_due()]
+            _wait_for_new_rounds([self._locations[each] for each in due])
+        finally:
+            self._is_finishing = False
+
+    def warn_if_unfinished(self) -> None:
+        """Log what is still due, because a short program never raises an alert."""
+        if self._is_run_due() or any(each.is_snapshot_missing() for each in self._locations):
+            log.warning(
+                "this node is closing before its due snapshot is stored intact at every "
+                "destination; if this repeats, call cp.backups.run() before closing, or run "
+                "heroctl backup run while the node is open"
+            )
+        elif unfinished := [each.name for each in self._locations if each.is_pass_due()]:
+            log.warning(
+                "this node is closing before retention has finished at %s; if this repeats for "
+                "days, run heroctl snapshot prune while the node is open, and consider a lower "
+                "backup.retention_days",
+                ", ".join(unfinished),
+            )
+
+
+def _wait_for_new_rounds(threads: Sequence[Rounds]) -> None:
+    """Wake the threads, and wait until each has completed a round that began after this call."""
+    called_s = time.monotonic()
+    for rounds in threads:
+        rounds.wakeup.set()
+    # This polls, because a signal handler may interrupt it, which could leave a lock acquired.
+    while any(rounds.began_s < called_s for rounds in threads) and limit_wait(_POLL_S):
+        time.sleep(_POLL_S)
