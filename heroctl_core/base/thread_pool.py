@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from .signal_safe import SignalSafeCondition
+from .thread_starts import try_start
 from .threads import create_library_thread, join_threads
 
 T = TypeVar("T")
@@ -76,8 +77,7 @@ class DaemonThreadPool(Executor):
         name = f"{self._name}_{len(self._threads)}"
         arguments = (self._jobs, self._idle)
         thread = create_library_thread(_run_jobs, args=arguments, name=name)
-        with suppress(RuntimeError):  # Python 3.12 starts no thread in an `atexit` handler.
-            thread.start()
+        if try_start(thread):
             self._threads.append(thread)
 
 

@@ -2,12 +2,20 @@
 
 A burst of requests in the host can use up a container's limit at any time, and Python 3.12 starts
 no thread in an `atexit` function. Neither may stop a running node, or end one of its loops.
+
+Before 3.11.6, Python may crash with SIGSEGV if it exits while a thread is starting (gh-108987). A
+node's threads still run then, for example if a signal has interrupted `close`. They therefore start
+no further thread once the program's `atexit` functions have run.
 """
 
 from __future__ import annotations
 
+import atexit
 import logging
+import os
+import sys
 import threading
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -15,16 +23,38 @@ from ..errors import Overloaded
 
 NO_THREAD: Final = "the process cannot start another thread"
 _RETRY_S: Final = 0.2
+_EXIT_TIMEOUT_S: Final = 1.0
 
 log = logging.getLogger("heroctl")
+
+_is_exiting = threading.Event()
+# Each has the id of its process, because a forked child must not wait for its parent's threads.
+_starting: Final[dict[threading.Thread, int]] = {}
+
+
+def _end_thread_starts() -> None:
+    _is_exiting.set()
+    until_s = time.monotonic() + _EXIT_TIMEOUT_S
+    while os.getpid() in _starting.copy().values() and time.monotonic() < until_s:
+        time.sleep(0.001)
+
+
+if sys.version_info[:3] < (3, 11, 6):
+    atexit.register(_end_thread_starts)
 
 
 def try_start(thread: threading.Thread) -> bool:
     """Start a thread, or return False. Another attempt needs a new `Thread`."""
     try:
+        _starting[thread] = os.getpid()  # This precedes the check, so that an exit cannot miss it.
+        # The main thread cannot exit during its own call, and may run further `atexit` functions.
+        if _is_exiting.is_set() and threading.current_thread() is not threading.main_thread():
+            return False
         thread.start()
     except RuntimeError:
         return False
+    finally:
+        _starting.pop(thread, None)
     return True
 
 

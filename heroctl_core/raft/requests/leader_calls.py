@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from ... import limits
 from ...base import codec
+from ...base.thread_starts import start_or_run
 from ...base.threads import create_library_thread
 from ...errors import NotApplied
 from ...state.commands import StageChanges
@@ -56,7 +57,7 @@ class _Run:
 
 
 def _start_thread(work: Callable[[], None]) -> None:
-    create_library_thread(work, name="heroctl-leader-calls").start()
+    start_or_run(create_library_thread(work, name="heroctl-leader-calls"))
 
 
 class LeaderCalls:
@@ -163,10 +164,7 @@ class LeaderCalls:
             self._release_without_running()
             return
         run = self._run = _Run(batch.extension.name)
-        try:
-            self.start_worker(partial(self._run_batch, run, batch))
-        except RuntimeError:  # Python 3.12 starts no thread for a call from an `atexit` function.
-            self._run_batch(run, batch)
+        self.start_worker(partial(self._run_batch, run, batch))
 
     def _run_batch(self, run: _Run, batch: CallBatch) -> None:
         try:

@@ -23,6 +23,7 @@ from heroctl_core.state.outcome import Applied, FailedOnLeader, Outcome, Rejecte
 from heroctl_core.state.rows import LOCKS
 from heroctl_core.state.staged_changes import STAGED_CHANGES
 from tests.harness.in_memory.raft_bench import RaftBench
+from tests.harness.injectors.refused_threads import refuse_threads
 
 NOW_MS = 1_700_000_000_000
 LARGE_ROWS = 6  # Each is one part, and they need more than one iteration.
@@ -211,14 +212,11 @@ def test_calls_are_refused_only_while_too_many_hang(monkeypatch: pytest.MonkeyPa
 
 def test_call_commits_if_no_thread_can_start() -> None:
     """This happens to a call from an `atexit` function on Python 3.12."""
-
-    def fail(_: object) -> None:
-        raise RuntimeError("can't start new thread")
-
     bench = Cluster()
-    bench.nodes["a"].leader_calls.start_worker = fail
-    outcomes = bench.finish(bench.call("a"), bench.call("a", b"large"), bench.write("a", 1))
-    assert outcomes == [exact(1), exact(2), Applied(3)]
+    bench.nodes["a"].leader_calls.start_worker = leader_calls._start_thread
+    with refuse_threads("heroctl-leader-calls") as refused:
+        outcomes = bench.finish(bench.call("a"), bench.call("a", b"large"), bench.write("a", 1))
+    assert refused and outcomes == [exact(1), exact(2), Applied(3)]
 
 
 def test_newer_leader_keeps_the_version_of_the_caller() -> None:
