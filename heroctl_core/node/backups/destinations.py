@@ -12,11 +12,12 @@ from ...backup.inventory.destination_contents import (
     list_stored_archives,
     merge_listings,
 )
+from ...backup.naming.names import ArchiveName
 from ...backup.pruning.facts import RetentionSettings
 from ...backup.pruning.prune import Retention
 from ...backup.storage.base import BackupStorage
 from ...backup.storage.directory import DirectoryStorage
-from ...backup.storage.factory import open_segment_storage, open_storage
+from ...backup.storage.factory import open_claim_storage, open_segment_storage, open_storage
 from ...backup.storage.parallel import call_in_parallel
 from ...backup.storage.watchdog import Watchdog
 from ...backup.stored_archives import (
@@ -32,6 +33,7 @@ from ...config.retention_policy import RetentionPolicy
 from ...crypto.keys import BackupKey
 from ...raft.datadir.directory import DataDirectory
 from ...raft.interface import Replicator
+from ...recovery.source.claims import delete_settled_claims
 
 
 def open_retention(
@@ -56,6 +58,11 @@ def open_retention(
         interval_ms=Schedule(block.schedule).estimate_longest_gap_ms(),
         is_bucket=bool(entry and entry.bucket),
     )
+
+    def delete_claims(expired: ArchiveName) -> None:
+        if entry is not None:
+            delete_settled_claims(guard(open_claim_storage(entry)), expired)
+
     return Retention(
         replicator,
         backups,
@@ -64,6 +71,7 @@ def open_retention(
         keys=keys,
         check_timelines=surveyor.check_before_deleting,
         has_moved=has_moved,
+        delete_claims=delete_claims,
     )
 
 
