@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from copy import copy
 from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 from tempfile import mkdtemp
-from unittest.mock import Mock
 
 from heroctl_core.backup.conflicts.timeline_survey import TimelineSurveyor
 from heroctl_core.backup.inventory.catalog import Location
@@ -110,14 +108,14 @@ class ClosingScript:
         replicator = self.node.replicator
         lineage = tuple(Generation(*entry) for entry in history.lineage)
         status = replace(replicator.status(), cluster_id=CLUSTER_ID, lineage=lineage)
-        replicator.status = lambda: status
+        vars(replicator)["status"] = lambda: status
         for archive in history.own:
             self._record_run(archive)
         if history.hold is not None:
             HOLD.write(self.backups, history.hold)
             ORIGIN.write(self.backups, {"epoch": 1, "intact_epoch": 1, "lost_until_ms": 0})
-        self.snapshots = _copy_storage(history.snapshots)
-        self.segments = _copy_storage(history.segments)
+        self.snapshots = _StorageCopy(history.snapshots)
+        self.segments = _StorageCopy(history.segments)
         location = Location(self.snapshots, self.segments)
         self.surveyor = TimelineSurveyor(replicator, [location], CLUSTER, [SNAPSHOT_KEY])
         self.retention = Retention(
@@ -146,7 +144,7 @@ class ClosingScript:
 
     @property
     def read_manifests(self) -> set[str]:
-        return {call.args[0] for call in self.snapshots.read_start.call_args_list}
+        return self.snapshots.read_names
 
     def close(self) -> set[str]:
         """Run the closing pass, and return what has been deleted."""
@@ -162,9 +160,14 @@ class ClosingScript:
         return self.deleted
 
 
-def _copy_storage(storage: MemoryStorage) -> MemoryStorage:
-    duplicate = copy(storage)
-    duplicate._objects = dict(storage._objects)
-    duplicate.failures = {}
-    duplicate.read_start = Mock(wraps=duplicate.read_start)
-    return duplicate
+class _StorageCopy(MemoryStorage):
+    """A copy of a storage, which notes the objects whose start is read."""
+
+    def __init__(self, original: MemoryStorage) -> None:
+        super().__init__(original.name)
+        self._objects = dict(original._objects)
+        self.read_names = set[str]()
+
+    def read_start(self, name: str, size_bytes: int) -> bytes:
+        self.read_names.add(name)
+        return super().read_start(name, size_bytes)

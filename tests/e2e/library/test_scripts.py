@@ -1,0 +1,191 @@
+"""A program that opens a sole node, writes and closes still takes and deletes its backups."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from heroctl_core import ControlPlane, SnapshotHooks, TypedExtension, generate_key_file, restore
+from heroctl_core.backup.pruning.prune import Retention
+from heroctl_core.backup.runs import due_work
+from heroctl_core.backup.runs.scheduler import RunPlanner
+from heroctl_core.base.clock import DAY_MS
+from heroctl_core.node import runner
+from heroctl_core.node.restores import confirmation
+from tests.harness.clock import AdjustableClock
+from tests.harness.polling import DEADLINE_S, wait
+
+
+class Script:
+    """A daily program. Its backup threads do nothing before `close`, as on a slow machine."""
+
+    def __init__(self, directory, monkeypatch):
+        self.directory = directory
+        today_ms = time.time_ns() // 1_000_000 // DAY_MS * DAY_MS
+        self.clock = AdjustableClock(today_ms + DAY_MS // 2)  # No snapshot is scheduled at noon.
+        self.is_closing = False
+        self.runs = 0
+        generate_key_file(directory / "key")
+        (directory / "backups").mkdir()
+        finish = due_work.DueWork.finish
+        run_due = RunPlanner.run_due
+
+        def finish_and_notify(work):
+            self.is_closing = True
+            finish(work)
+
+        def run_when_closing(planner):
+            return run_due(planner) if self.is_closing else None
+
+        monkeypatch.setattr(due_work.DueWork, "finish", finish_and_notify)
+        monkeypatch.setattr(RunPlanner, "run_due", run_when_closing)
+        monkeypatch.setattr(Retention, "prune_due", lambda _: None)
+
+    def open(self, days_later=1, *, recover=False, keeps_disk=True, **arguments):
+        self.runs += 1
+        self.clock.set_time_ms(self.clock.time_ms() + days_later * DAY_MS)
+        data_dir = self.directory / f"disk{0 if keeps_disk else self.runs}"
+        self.is_closing = recover and not data_dir.exists()  # `open` then waits for a snapshot.
+        backup = {
+            "storage": [str(self.directory / "backups")],
+            "retention_days": 3,
+            "continuous": {"keep_days": 2},
+        }
+        key = self.directory / "key"
+        options = {"recover": recover, "wait_s": DEADLINE_S, "_clock": self.clock, **arguments}
+        return ControlPlane.open(data_dir=data_dir, key_file=key, backup=backup, **options)
+
+    def run(self, *arguments, **options):
+        with self.open(*arguments, **options) as cp:
+            cp.settings.put(f"runs/{self.runs}", True)
+
+    def list_objects(self, pattern="*.tar.gz", directory="backups"):
+        return sorted(path.name for path in (self.directory / directory).glob(pattern))
+
+
+@pytest.fixture
+def script(tmp_path, monkeypatch, caplog):
+    caplog.set_level(logging.WARNING, "heroctl.backup")
+    for step in ("DUE_WORK_ENDS", "UPLOAD_ENDS", "RECOVER_UPLOAD_ENDS", "TRANSFER_ENDS"):
+        monkeypatch.setattr(runner, f"_{step}_S", DEADLINE_S)
+    monkeypatch.setattr(runner, "_THREADS_END_S", DEADLINE_S)
+    monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.05)
+    return Script(tmp_path, monkeypatch)
+
+
+def list_warnings(caplog):
+    return [record.getMessage() for record in caplog.records if record.name == "heroctl.backup"]
+
+
+@pytest.mark.parametrize("recover", [False, True])
+def test_script_with_its_disk_stores_each_due_snapshot_and_deletes_old_ones(
+    script, caplog, recover
+):
+    stored = []
+    for _ in range(5):
+        script.run(recover=recover)
+        stored.append(script.list_objects()[-1])
+    assert len({*stored}) == 5
+    assert stored[0] not in script.list_objects()
+    assert script.list_objects(directory="disk0/backups") == script.list_objects()
+    assert len(script.list_objects("changes/*.piece")) <= 3
+    assert list_warnings(caplog) == []
+
+
+def test_script_without_a_disk_deletes_old_snapshots_segments_and_claims(script, caplog):
+    counts = []
+    for _ in range(8):
+        script.run(recover=True, keeps_disk=False)
+        counts.append(len(script.list_objects("**/heroctl-*")))
+    assert counts[-1] <= counts[-3] + 1
+    assert len(script.list_objects("claims/*.claim")) <= 5
+    assert [text for text in list_warnings(caplog) if "closing" in text] == []
+    with script.open(recover=True, keeps_disk=False) as cp:
+        assert len(cp.settings.list("runs/")) == 8
+
+
+def test_close_with_nothing_due_waits_for_no_thread(script, monkeypatch):
+    script.run()
+    monkeypatch.setattr(due_work, "_wait_for_new_rounds", waits := Mock())
+    script.run(0)
+    assert [call.args[0] for call in waits.call_args_list if call.args[0]] == []
+
+
+def test_retention_that_outlasts_the_close_is_reported_and_continued(script, monkeypatch, caplog):
+    for _ in range(4):
+        script.run()
+    before = script.list_objects()
+    with monkeypatch.context() as patch:
+        patch.setattr(Retention, "prune_before_closing", lambda *_: None)
+        script.run()
+    [warning] = list_warnings(caplog)
+    assert "before retention has finished" in warning and "heroctl snapshot prune" in warning
+    assert before[0] in script.list_objects()
+    script.run(0)
+    assert before[0] not in script.list_objects()
+    assert list_warnings(caplog) == [warning]
+
+
+def test_signal_during_the_due_work_ends_it_and_keeps_the_writes(script, monkeypatch, caplog):
+    script.run(recover=True)
+    cp = script.open(recover=True)
+    cp.settings.put("last", 1)
+    segments = script.list_objects("changes/*.piece")
+    with monkeypatch.context() as patch:
+        patch.setattr(due_work.DueWork, "finish", finish := Mock(side_effect=SystemExit))
+        with pytest.raises(SystemExit):
+            cp.close()
+    assert finish.call_count == 1
+    assert len(script.list_objects("changes/*.piece")) > len(segments)
+    assert "before its due snapshot" in caplog.text
+    script.run(0, recover=True)  # The directory has been released.
+
+
+def open_extension(before_save):
+    return TypedExtension(
+        "visits", lambda rows, value, stamp: {"n": value}, before_save=before_save
+    )
+
+
+def test_snapshot_of_a_closing_node_skips_before_save_and_warns(script, caplog):
+    script.run(extensions=[open_extension(hook := Mock())])
+    assert script.list_objects() and not hook.called
+    [warning] = list_warnings(caplog)
+    assert "rows of extension visits as they are; before_save is not called" in warning
+
+
+def test_before_save_that_fails_because_the_node_is_closing_fails_no_run(script, caplog):
+    has_begun = threading.Event()
+
+    def write_late():
+        has_begun.set()
+        wait(lambda: cp._wiring.hooks.save_hooks.is_stopping)
+        raise OSError("the database is closed")
+
+    with script.open(extensions=[open_extension(write_late)]) as cp:
+        script.is_closing = True
+        assert has_begun.wait(DEADLINE_S)
+    assert script.list_objects()
+    [warning] = list_warnings(caplog)
+    assert "before_save failed" in warning and "the database is closed" in warning
+
+
+def test_snapshot_of_a_closing_node_has_the_data_of_snapshot_hooks(script, caplog):
+    data = [b"first"]
+    loaded = []
+    hooks = SnapshotHooks(
+        "shop", serialize=lambda: data[-1], deserialize=loaded.append, on_disk=False
+    )
+    with script.open(extensions=[hooks]):
+        data.append(b"last")
+    [name] = script.list_objects()
+    options = {"data_dir": script.directory / "new", "key_file": script.directory / "key"}
+    restore(Path(script.directory, "backups", name), confirm_cluster="heroctl", **options)
+    caplog.clear()
+    ControlPlane.open(**options, extensions=[hooks]).close()
+    assert loaded == [b"last"] and "outdated" not in caplog.text
