@@ -468,9 +468,11 @@ class ControlPlane(NodeCoordination):
         each `SnapshotHooks`. After that, it takes at most eight seconds, even if peers or backup
         destinations hang. That does not include writes to its own disk, such as a restore or a Raft
         snapshot. A backup that takes longer, for example in a save hook, is discarded. Pending
-        calls fail.
-        Acknowledged writes are durable even if this is never called. It is idempotent and does
-        nothing in a forked child.
+        calls fail. Acknowledged writes are durable even if this is never called. It is idempotent
+        and does nothing in a forked child.
+
+        A node without peers uses up to five of those seconds to store a snapshot that is due and
+        to apply retention. It logs a warning if that work does not finish.
 
         With `recover`, a call that Ctrl-C or `sys.exit` in a signal handler interrupts stops
         waiting for running work. It refuses further writes, stores the acknowledged ones within
