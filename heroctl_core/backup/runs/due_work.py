@@ -18,10 +18,11 @@ from contextlib import contextmanager, suppress
 from typing import Final, Protocol
 
 from ...base.cancellation import cancellation_scope
-from ...base.deadlines import limit_wait
-from ...errors import Interrupted
+from ...base.deadlines import limit_wait, limit_waits_until
+from ...errors import HeroctlError, Interrupted
 
 _POLL_S: Final = 0.005
+_READ_TIMEOUT_S: Final = 0.5
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -88,13 +89,22 @@ class DueWork:
 
     def warn_if_unfinished(self) -> None:
         """Log what is still due, because a short program never raises an alert."""
-        if self._is_run_due() or any(each.is_snapshot_missing() for each in self._locations):
+        # The records must be read even if the time is up.
+        try:
+            with limit_waits_until(time.monotonic() + _READ_TIMEOUT_S):
+                is_missing = any(each.is_snapshot_missing() for each in self._locations)
+                is_missing = is_missing or self._is_run_due()
+                unfinished = [each.name for each in self._locations if each.is_pass_due()]
+        except (HeroctlError, TimeoutError) as error:
+            log.warning("this node is closing, and cannot check for due backups: %s", error)
+            return
+        if is_missing:
             log.warning(
                 "this node is closing before its due snapshot is stored intact at every "
                 "destination; if this repeats, call cp.backups.run() before closing, or run "
                 "heroctl backup run while the node is open"
             )
-        elif unfinished := [each.name for each in self._locations if each.is_pass_due()]:
+        elif unfinished:
             log.warning(
                 "this node is closing before retention has finished at %s; if this repeats for "
                 "days, run heroctl snapshot prune while the node is open, and consider a lower "

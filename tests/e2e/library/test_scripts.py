@@ -13,6 +13,7 @@ import pytest
 from heroctl_core import ControlPlane, SnapshotHooks, TypedExtension, generate_key_file, restore
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs import due_work
+from heroctl_core.backup.runs.run import Runner
 from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.node import runner
@@ -74,6 +75,7 @@ def script(tmp_path, monkeypatch, caplog):
     for step in ("DUE_WORK_ENDS", "UPLOAD_ENDS", "RECOVER_UPLOAD_ENDS", "TRANSFER_ENDS"):
         monkeypatch.setattr(runner, f"_{step}_S", DEADLINE_S)
     monkeypatch.setattr(runner, "_THREADS_END_S", DEADLINE_S)
+    monkeypatch.setattr(due_work, "_READ_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.05)
     return Script(tmp_path, monkeypatch)
 
@@ -129,6 +131,17 @@ def test_retention_that_outlasts_the_close_is_reported_and_continued(script, mon
     script.run(0)
     assert before[0] not in script.list_objects()
     assert list_warnings(caplog) == [warning]
+
+
+def test_snapshot_that_uses_up_the_time_is_reported(script, monkeypatch, caplog):
+    may_continue = threading.Event()
+    monkeypatch.setattr(Runner, "finish", lambda *_: may_continue.wait(DEADLINE_S))
+    monkeypatch.setattr(runner, "_DUE_WORK_ENDS_S", 0.5)
+    try:
+        script.run()
+    finally:
+        may_continue.set()
+    assert "before its due snapshot is stored" in caplog.text
 
 
 def test_signal_during_the_due_work_ends_it_and_keeps_the_writes(script, monkeypatch, caplog):
