@@ -5,7 +5,7 @@ no thread in an `atexit` function. Neither may stop a running node, or end one o
 
 Before 3.11.6, Python may crash with SIGSEGV if it exits while a thread is starting (gh-108987). A
 node's threads still run then, for example if a signal has interrupted `close`. They therefore start
-no further thread once the program's `atexit` functions have run.
+no further thread once this module's `atexit` function has run, which is usually the last one.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ..errors import Overloaded
+from .threads import is_library_thread
 
 NO_THREAD: Final = "the process cannot start another thread"
 _RETRY_S: Final = 0.2
@@ -47,8 +48,8 @@ def try_start(thread: threading.Thread) -> bool:
     """Start a thread, or return False. Another attempt needs a new `Thread`."""
     try:
         _starting[thread] = os.getpid()  # This precedes the check, so that an exit cannot miss it.
-        # The main thread cannot exit during its own call, and may run further `atexit` functions.
-        if _is_exiting.is_set() and threading.current_thread() is not threading.main_thread():
+        # The program's own threads may still be working for an `atexit` function.
+        if _is_exiting.is_set() and is_library_thread(threading.current_thread()):
             return False
         thread.start()
     except RuntimeError:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from ..base.periodic import INTERVAL_S, PeriodicRunner, PeriodicTask, skip_while_paused
 from ..catalogue.maintenance import CatalogueMaintenance
+from ..catalogue.records.active_leader import is_active_leader
 from ..config.model import Config
 from ..interpreter import MemoryReleaser
 from .backups.full_disk import FullDiskHandover
@@ -50,3 +51,10 @@ def build_periodic_tasks(
     if node.credentials is not None:
         tasks.append(node.credentials.refresh)
     return PeriodicRunner(*tasks, every_s=lambda: min(INTERVAL_S, get_silence_s() / 4))
+
+
+def expire_before_closing(node: NodeParts) -> None:
+    """Delete a sole node's old metrics and tokens, because a script ends before the first round."""
+    if len(node.runtime.status().members) == 1 and is_active_leader(node.runtime):
+        maintenance = CatalogueMaintenance(node.runtime, node.catalogue)
+        PeriodicRunner(maintenance.expire_metrics, maintenance.expire_tokens).run_all()

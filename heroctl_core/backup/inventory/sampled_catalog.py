@@ -31,7 +31,7 @@ class UnreadBackups:
         """Check whether another timeline may have written after `own` took over from it.
 
         That happens if an old disk is started again. A snapshot that is dated after the takeover
-        needs no rule here, because its generation counts as recent and is read.
+        needs no rule here, because its generation counts as recent, and its last ones are read.
         """
         ends: dict[int, int] = {}  # A snapshot's name shows only the generation of its timeline.
         for timeline_id, revision in own.replaces.items():

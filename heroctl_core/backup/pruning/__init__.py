@@ -7,7 +7,7 @@ for change segments. Apart from a bucket's lifecycle rules, only the following d
 1. After each verified backup, `Retention.prune_due` deletes what `find_kept` does not keep, unless
    `find_veto` objects. Each node prunes its own directory; the one that took the backup also prunes
    the destinations. If such a pass is due when a sole node closes, `prune_before_closing` runs it
-   with the same rules, but reads only the manifests that can change the result.
+   with the same rules. It reads a sample of the manifests, and all only if that leaves a doubt.
 2. `snapshot prune` does the same, also for former object versions, but an operator may override
    some vetoes and the hold after a restore. `snapshot delete` names one snapshot. Both are in
    `backup/stored_archives.py`.

@@ -10,6 +10,7 @@ from ...base.formatting import format_count, shell_quote
 from ...catalogue.records.backup_records import Archive
 from ...released_messages import NOTHING_DELETED
 from ..health.restore_test_history import filter_readable_destinations
+from ..naming.names import parse_archive_name
 from ..naming.ownership import Owner
 from ..storage.base import ListedObject, ObjectHead
 from .facts import LocationFacts, RetentionRecords
@@ -56,10 +57,19 @@ def _reduce_facts(facts: LocationFacts) -> RetentionFacts:
 
 
 def find_snapshots_to_read(facts: LocationFacts) -> set[str]:
-    """Return the snapshots that a quick check has left unread, although the plan relies on them."""
-    now_ms = facts.records.now_ms
-    deciding = find_deciding_snapshots(facts.sizes, facts.policy, now_ms, _reduce_facts(facts))
-    return deciding & facts.timelines.unread
+    """Return the snapshots that a quick check has left unread, although they may change the plan.
+
+    Besides those that the plan relies on, these are any that appeared beside the recorded runs.
+    They may belong to a rival of the same generation, which a snapshot's name does not show.
+    """
+    records = facts.records
+    known = _reduce_facts(facts)
+    names = find_deciding_snapshots(facts.sizes, facts.policy, records.now_ms, known)
+    since_ms = min((run.started_ms for run in records.runs), default=0)
+    for name in facts.sizes.keys() - known.verified.keys():
+        if (parsed := parse_archive_name(name)) and parsed.created_ms >= since_ms:
+            names.add(name)
+    return names & facts.timelines.unread
 
 
 def relax_plan_if_full(facts: LocationFacts, usual: RetentionPlan) -> RetentionPlan | None:

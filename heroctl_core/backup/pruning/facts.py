@@ -82,14 +82,13 @@ class RetentionRecords:
         run = self.last_run
         return self.find_verified().get(run.archive or "") if run else None
 
-    @property
-    def is_pass_due(self) -> bool:
-        """Whether the newest run's snapshot is here, and no recorded pass has followed it."""
+    def is_pass_due(self, clock_ms: int) -> bool:
+        """Check whether the newest run's snapshot is here, and no recorded pass has followed it."""
         run = self.last_run
         last = self.last_result
         if run is None or self.last_run_snapshot is None:
             return False
-        if last is None or is_future_dated(last.time_ms, self.now_ms):
+        if last is None or is_future_dated(last.time_ms, clock_ms):
             return True
         return last.time_ms < run.started_ms
 

@@ -44,14 +44,14 @@ class Rounds:
 
     def __init__(self) -> None:
         self.wakeup = threading.Event()
-        self.began_s = -math.inf  # The monotonic time at which the last complete round began.
+        self.completed_from_s = -math.inf  # The monotonic start of the last round that has ended.
 
     @contextmanager
     def track(self) -> Iterator[None]:
         """Count the block as one round."""
         began_s = time.monotonic()
         yield
-        self.began_s = began_s
+        self.completed_from_s = began_s
 
 
 class DueWork:
@@ -79,9 +79,9 @@ class DueWork:
     def finish(self) -> None:
         """Wait for one attempt at each due step, until the current deadline."""
         try:
-            self._is_finishing = True
             if self._is_run_due():
                 _wait_for_new_rounds([self.planner_rounds])
+            self._is_finishing = True  # Until now, the unfinished run would have blocked retention.
             due = [e for e in self._locations if e.is_snapshot_missing() or e.is_pass_due()]
             _wait_for_new_rounds([self._locations[each] for each in due])
         finally:
@@ -101,14 +101,14 @@ class DueWork:
         if is_missing:
             log.warning(
                 "this node is closing before its due snapshot is stored intact at every "
-                "destination; if this repeats, call cp.backups.run() before closing, or run "
-                "heroctl backup run while the node is open"
+                "destination; if this repeats, call cp.backups.run() before closing, or keep the "
+                "node open for longer"
             )
         elif unfinished:
             log.warning(
                 "this node is closing before retention has finished at %s; if this repeats for "
-                "days, run heroctl snapshot prune while the node is open, and consider a lower "
-                "backup.retention_days",
+                "days, keep the node open with socket=True and run heroctl snapshot prune, and "
+                "consider a lower backup.retention_days",
                 ", ".join(unfinished),
             )
 
@@ -119,5 +119,5 @@ def _wait_for_new_rounds(threads: Sequence[Rounds]) -> None:
     for rounds in threads:
         rounds.wakeup.set()
     # This polls, because a signal handler may interrupt it, which could leave a lock acquired.
-    while any(rounds.began_s < called_s for rounds in threads) and limit_wait(_POLL_S):
+    while any(each.completed_from_s < called_s for each in threads) and limit_wait(_POLL_S):
         time.sleep(_POLL_S)

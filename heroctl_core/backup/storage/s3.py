@@ -5,8 +5,9 @@ from __future__ import annotations
 import hashlib
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from datetime import datetime
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
@@ -50,6 +51,10 @@ class S3Storage:
         self._retry_policy = retry_policy
         self._lock = threading.Lock()
         self._cached_client: S3Client | None = None
+        # boto3 needs this module, which cannot be imported once the main thread has ended. A script
+        # that closes its node in an `atexit` function may send its first request only then.
+        with suppress(RuntimeError):
+            import_module("concurrent.futures.thread")
 
     @property
     def _client(self) -> S3Client:

@@ -3,7 +3,7 @@
 `before_save` usually writes the service's data into rows. It is skipped before `open` has returned,
 because the program is not ready, and before `after_restore` has finished, because it would write
 the old data over the restored rows. It is also skipped once `close` has waited for the user's
-tasks, because the node then refuses writes, and the program may have closed what the hook uses.
+tasks, because the node may refuse writes, and the program may have closed what the hook uses.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import logging
+import os
+import subprocess
+import sys
 import threading
 import time
 from pathlib import Path
@@ -11,15 +14,21 @@ from unittest.mock import Mock
 import pytest
 
 from heroctl_core import ControlPlane, SnapshotHooks, TypedExtension, generate_key_file, restore
+from heroctl_core.backup.conflicts.timeline_survey import TimelineSurveyor
+from heroctl_core.backup.continuous import sender, service
+from heroctl_core.backup.naming.names import parse_archive_name
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs import due_work
 from heroctl_core.backup.runs.run import Runner
 from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.base.clock import DAY_MS
+from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.node import runner
 from heroctl_core.node.restores import confirmation
+from heroctl_core.recovery.automatic.sign_of_life import open_sign
 from tests.harness.clock import AdjustableClock
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.servers.s3_server import s3_server
 
 
 class Script:
@@ -76,6 +85,7 @@ def script(tmp_path, monkeypatch, caplog):
         monkeypatch.setattr(runner, f"_{step}_S", DEADLINE_S)
     monkeypatch.setattr(runner, "_THREADS_END_S", DEADLINE_S)
     monkeypatch.setattr(due_work, "_READ_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(service, "_CLOSE_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.05)
     return Script(tmp_path, monkeypatch)
 
@@ -111,11 +121,88 @@ def test_script_without_a_disk_deletes_old_snapshots_segments_and_claims(script,
         assert len(cp.settings.list("runs/")) == 8
 
 
-def test_close_with_nothing_due_waits_for_no_thread(script, monkeypatch):
+def test_close_with_nothing_due_lists_no_snapshots(script, monkeypatch):
     script.run()
-    monkeypatch.setattr(due_work, "_wait_for_new_rounds", waits := Mock())
+    monkeypatch.setattr(TimelineSurveyor, "check_before_deleting", check := Mock())
+    before = script.list_objects()
     script.run(0)
-    assert [call.args[0] for call in waits.call_args_list if call.args[0]] == []
+    assert not check.called and script.list_objects() == before
+
+
+def test_final_sign_follows_the_snapshot_that_is_taken_while_closing(script):
+    with script.open(recover=True, keeps_disk=False) as cp:
+        script.is_closing = False
+        script.clock.set_time_ms(script.clock.time_ms() + DAY_MS)
+        cp.settings.put("a", 1)
+    [sealed] = (script.directory / "backups/claims").glob("*.alive")
+    final = open_sign(
+        sealed.read_bytes(), "heroctl", [load_key_file(script.directory / "key")]
+    ).final
+    _, newest = script.list_objects()
+    assert final.revision == parse_archive_name(newest).revision
+
+
+def test_periodic_tasks_cannot_write_after_the_last_upload(script, monkeypatch):
+    def check_threads(_):
+        for tasks in (cp._wiring.periodic_tasks, cp._wiring.reseal_task):
+            stopped.append(tasks._stopped.is_set())
+
+    stopped = []
+    with script.open(recover=True) as cp:
+        monkeypatch.setattr(due_work.DueWork, "finish", check_threads)
+    assert stopped == [True, True]
+
+
+def test_closing_deletes_expired_metrics_and_tokens(script):
+    with script.open() as cp:
+        cp.metrics.append("cpu", [(script.clock.time_ms(), 1.0)])
+        cp.acl.tokens.put("short", expires_ms=script.clock.time_ms() + DAY_MS)
+    script.run(9)
+    with script.open(0) as cp:
+        assert cp.acl.tokens.list() == []
+        assert not [*cp._runtime.call(cp._runtime.machine.view).result().items("metrics", "cpu")]
+
+
+def test_hanging_destination_gets_no_time_for_due_work(script, monkeypatch, caplog):
+    may_continue = threading.Event()
+    script.run()
+    monkeypatch.setattr(sender, "upload_and_confirm", lambda *_: may_continue.wait(DEADLINE_S))
+    monkeypatch.setattr(runner, "_UPLOAD_ENDS_S", 0.5)
+    try:
+        script.run()
+    finally:
+        may_continue.set()
+    assert not script.is_closing  # The due work has not begun.
+    assert "before its due snapshot is stored" in caplog.text
+
+
+AT_EXIT = """
+import atexit, sys, threading
+from heroctl_core import ControlPlane
+from heroctl_core.backup.continuous import service
+from heroctl_core.backup.storage.s3 import S3Storage
+from heroctl_core.node import runner
+
+def load_boto3_at_exit(storage, get_client=S3Storage._client.fget):
+    threading.main_thread().join()
+    return get_client(storage)
+
+S3Storage._client = property(load_boto3_at_exit)
+runner._DUE_WORK_ENDS_S = runner._UPLOAD_ENDS_S = service._CLOSE_TIMEOUT_S = 600
+cp = ControlPlane.open(data_dir="state", key_file="key", backup=sys.argv[1])
+atexit.register(cp.close)
+cp.settings.put("a", 1)
+"""
+
+
+def test_script_that_closes_in_an_atexit_function_reaches_a_bucket(tmp_path):
+    generate_key_file(tmp_path / "key")
+    with s3_server(tmp_path) as server:
+        command = [sys.executable, "-c", AT_EXIT, f"s3://{server.storage().bucket}/prod/"]
+        environment = os.environ | server.build_environment()
+        options = {"cwd": tmp_path, "env": environment, "timeout": DEADLINE_S, "text": True}
+        result = subprocess.run(command, capture_output=True, check=True, **options)
+    assert [*tmp_path.glob("buckets/*/prod/*.tar.gz")], result.stderr
 
 
 def test_retention_that_outlasts_the_close_is_reported_and_continued(script, monkeypatch, caplog):

@@ -1,4 +1,4 @@
-"""An exit waits for threads that are starting, after which only the main thread starts more."""
+"""An exit waits for threads that are starting, after which the library's threads start no more."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ def report():
     requests.put(True)
     print(has_waited, results.get(), start_thread())
 
-from heroctl_core.base import thread_starts
+from heroctl_core.base import thread_starts, threads
 
 thread_starts._EXIT_TIMEOUT_S = 600
 requests, results, started, is_starting = queue.Queue(), queue.Queue(), [], threading.Event()
-threading.Thread(target=serve, daemon=True).start()
+threads.create_library_thread(serve, name="node").start()
 is_starting.wait()
 """
 

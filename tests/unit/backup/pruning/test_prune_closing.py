@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
 from heroctl_core.base.cancellation import cancellation_scope
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import Pruned
+from heroctl_core.catalogue.records.backup_records import Pruned, Run, RunState
+from heroctl_core.catalogue.records.declarations import POLICY_AGE
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import Interrupted, StorageDenied
@@ -90,13 +92,60 @@ def test_segments_that_the_ordinary_pass_has_queued_are_due(history):
     assert script.close() == history.open(POLICY).keep_running()
 
 
-def test_damaged_monthly_snapshot_does_not_displace_an_intact_one(history):
+def test_run_that_is_under_way_does_not_use_up_the_pass_that_must_follow_it(history):
+    run_without_disk(history, 45)
+    script = history.open(POLICY)
+    script.retention.prune_due()
+    recorded = script.backups.pruned()
+    history.clock.advance(60)
+    now_ms = history.clock.time_ms()
+    script.backups._put_run(Run(now_ms, now_ms, "memory", "m1", state=RunState.RUNNING))
+    script.close()
+    assert script.backups.pruned() == recorded and script.retention.is_pass_due()
+
+
+def test_pass_advances_the_age_of_the_policy(history):
+    history.run(6)
+    script = history.open(POLICY)
+    script.close()
+    assert POLICY_AGE["far"].read(script.backups).time_ms == history.clock.time_ms()
+
+
+def test_claims_expire_only_with_a_snapshot_of_this_history(history, monkeypatch):
+    run_without_disk(history, 3)
+    generation, _ = history.lineage[-1]
+    history.clock.advance(60)
+    rehearsal = (*history.lineage, (generation + 1, "e" * 16))
+    abandoned = history.store_snapshot(rehearsal, history.revision)
+    run_without_disk(history, 40)
+    script = history.open(POLICY)
+    monkeypatch.setattr(script.retention, "_delete_claims", delete_claims := Mock())
+    history.clock.advance(120)
+    script.node.settings.put("advances the state's time", 1)
+    script.close()
+    assert abandoned.name in script.deleted
+    assert delete_claims.call_args.args[0].generation == generation
+
+
+def test_rival_of_the_same_generation_is_found_among_the_unread_snapshots(history):
+    run_without_disk(history, 2)
+    for number in range(45):
+        history.run(6)
+        if number == 20:
+            history.clock.advance(HOUR_S)
+            twin = (*history.lineage[:-1], (history.lineage[-1][0], "f" * 16))
+            history.store_snapshot(twin, history.revision)
+    assert history.open(POLICY).close() == set()
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_damaged_yearly_snapshot_does_not_displace_an_intact_one(history, is_held):
     policy = RetentionPolicy(10, 1, Keep(yearly=5), changes_days=3)
     *_, intact, damaged = run_without_disk(history, 3, policy)
     history.clock.advance(366 * 24 * HOUR_S)
     run_without_disk(history, 5, policy)
     history.snapshots.damage(damaged, b"junk")
-    deleted = history.open(policy).close()
+    deleted = history.open(POLICY if is_held else policy).close()
     assert deleted and intact not in deleted
 
 
@@ -175,7 +224,8 @@ def add_mishap(history, rng):
         case "twin" if generation > 1:
             lineage = (*history.lineage[:-1], (generation, "f" * 16))
             history.store_snapshot(lineage, history.revision)
-            history.store_segment(lineage, history.revision + 1)
+            if rng.random() < 0.5:
+                history.store_segment(lineage, history.revision + 1)
         case "reverted disk":
             history.store_snapshot(history.lineage, history.revision + rng.choice([9, 500]))
         case "wrong clock":
