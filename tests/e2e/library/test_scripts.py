@@ -197,6 +197,8 @@ cp.settings.put("a", 1)
 
 def test_script_that_closes_in_an_atexit_function_reaches_a_bucket(tmp_path):
     generate_key_file(tmp_path / "key")
+    # A first start would load boto3 in `open`, to look for earlier backups.
+    ControlPlane.open(data_dir=tmp_path / "state", key_file=tmp_path / "key").close()
     with s3_server(tmp_path) as server:
         command = [sys.executable, "-c", AT_EXIT, f"s3://{server.storage().bucket}/prod/"]
         environment = os.environ | server.build_environment()

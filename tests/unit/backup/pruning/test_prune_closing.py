@@ -143,7 +143,7 @@ def test_damaged_yearly_snapshot_does_not_displace_an_intact_one(history, is_hel
     policy = RetentionPolicy(10, 1, Keep(yearly=5), changes_days=3)
     *_, intact, damaged = run_without_disk(history, 3, policy)
     history.clock.advance(366 * 24 * HOUR_S)
-    run_without_disk(history, 5, policy)
+    run_without_disk(history, 15, policy)
     history.snapshots.damage(damaged, b"junk")
     deleted = history.open(POLICY if is_held else policy).close()
     assert deleted and intact not in deleted
