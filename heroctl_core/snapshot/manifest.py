@@ -252,6 +252,11 @@ def read_writer_version(tree: dict[str, Any], location: str, newest_format: int)
     return writer
 
 
+def get_lineage_limit() -> int:
+    """Return how many generations a readable snapshot or change segment can name."""
+    return _LINEAGE_MAX
+
+
 def read_lineage(tree: dict[str, Any]) -> tuple[tuple[int, str], ...]:
     """Return the (generation, restore id) pairs in `lineage`, or raise ValueError."""
     return tuple(_parse_lineage_pair(item) for item in read_list(tree, "lineage", _LINEAGE_MAX))
