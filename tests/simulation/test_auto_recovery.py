@@ -74,11 +74,20 @@ DEPLOY_FAILURES = {
     "recover-lapse-final": ("kills after claims", 0, "a recent claim"),
     "recover-lapse-generation": ("kills after claims", 0, "without a higher generation"),
     "recover-signed-claim": ("kill after a sign", 1, "a signed claim"),
+    "recover-mark": ("slow upload", 0, "no recovery"),
+    "recover-mark-write": ("no first snapshot", 0, "its sign is still marked"),
+    "recover-mark-open": ("no first snapshot", 2, "has opened with a marked sign"),
+    "recover-mark-wait": ("crash after opening", 0, "has opened with a marked sign"),
+    "recover-sign-first": ("slow upload", 2, "no recovery"),
+    "recover-founder": ("suspended first start", 2, "split brain"),
+    "recover-passed-over": ("slow upload", 0, "CONTESTED"),
     "recover-overlap": ("eviction", 0, "no recovery"),
     "recover-overlap-end": ("copy", 1, "has lost its marker"),
     "recover-restarted-copy": ("copy", 0, "the restarted copy"),
 }
 OPERATOR_FAILURES = {
+    "recover-mark-segments": ("killed servers", "changes are missing"),
+    "recover-mark-reseal": ("killed server after a key change", "changes are missing"),
     "recover-manual-claim": ("lost manual recovery", "takeover"),
     "recover-manual-generation": ("two lost recoveries", "no recovery"),
 }
@@ -163,7 +172,9 @@ def test_real_node_recovers(worker: Executor, episode: str) -> None:
 @pytest.mark.process
 @needs_epoll
 @pytest.mark.parametrize("rule", OPERATOR_WITHOUT)
-def test_removing_a_rule_of_manual_restores_is_caught(worker: Executor, rule: str) -> None:
+def test_removing_a_rule_of_servers_or_manual_restores_is_caught(
+    worker: Executor, rule: str
+) -> None:
     episode, words = OPERATOR_FAILURES[rule]
     assert words in (worker.submit(run_real_recovery, 0, rule, episode).result().violation or "")
 
@@ -213,7 +224,15 @@ def test_removing_a_rule_of_deploys_is_caught(worker: Executor, rule: str) -> No
 @pytest.mark.process
 @needs_epoll
 @pytest.mark.parametrize(
-    "episode", ["crash while opening", "crash while closing", "old disk", "suspension"]
+    "episode",
+    [
+        "crash while opening",
+        "crash in a first start",
+        "crash while closing",
+        "old disk",
+        "suspension",
+        "suspended first start",
+    ],
 )
 def test_seeds_go_beyond_the_last_step_and_are_deterministic(
     worker: Executor, episode: str

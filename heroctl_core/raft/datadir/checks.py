@@ -23,7 +23,7 @@ RECEIPT_FILE: Final = "receipt.json"
 SUBDIRECTORIES: Final = ("generations", "quarantine", "backups", "spool")
 _MARKERS: Final = (
     *("left", "frozen", "suspect", "contested", "confirmed", "parent_left", "separate"),
-    *("join", "removed", "capabilities", "locks", "copy", "final_sign"),
+    *("join", "removed", "capabilities", "locks", "copy", "final_sign", "founding"),
 )
 _CLAIM_FILES: Final = ("CURRENT", "join.json", "left.json")
 _KNOWN_NAMES: Final = {

@@ -22,7 +22,7 @@ Unlike Raft's invariants, these depend on timeouts and on what the destinations 
 limit. docs/how-to/automatic-recovery.md describes the resulting risks for users.
 
 1. An empty node neither founds a cluster nor answers reads while a destination has a snapshot or a
-   sign, or is unreachable.
+   sign, or is unreachable. Invariant 7 has the one exception.
    - Limit: a mistyped prefix or an empty mount point looks like a first start. Backups that exist
      only at a write-only destination go unnoticed.
    - Enforced: `recovery/automatic/rules.py`, `decide_recovery`; `raft/generations/actions.py`,
@@ -66,6 +66,16 @@ limit. docs/how-to/automatic-recovery.md describes the resulting risks for users
      `node/restores/sign_destination.py`, `check_not_replaced`
    - Tested: `tests/unit/node/restores/test_sign_writer.py`,
      `test_node_gives_way_after_a_gap_on_either_clock`
+7. A sole node that is killed before `open` returns needs no operator. Its successor ignores only
+   marked signs, after the silence, and only if the backups end at the marked revision. A node that
+   has opened or accepted a write removes its mark at once. If the earlier node was only suspended,
+   or returns with its disk, one of the two gives way.
+   - Limit: if the mark cannot be removed, and the node serves and is killed, its writes are lost.
+     A suspended node's upload can arrive late, as in invariant 6. A node that restarts with its
+     disk marks nothing, so its successor may need an operator if that disk is then lost too.
+   - Enforced: `node/restores/start_mark.py`, `read_revision`; `recovery/automatic/rules.py`,
+     `is_start_from_latest_state`; `recovery/automatic/succession.py`, `is_rival_of_founder`
+   - Tested: `tests/harness/simulation/auto_recovery/unfinished_starts.py`, `crash_while_opening`
 
 The simulation also removes safeguards one at a time, and must then fail
 (`tests/harness/simulation/auto_recovery/weakened.py`).
@@ -89,8 +99,8 @@ A clean deploy of a sole node
    ones. If some are offsite, only those count.
 6. It grants locks once those of the old node have expired, which is immediately if none could still
    be held (`recovery/automatic/succession.py`, `compute_lock_pause_s`).
-7. It stores its own sign and a first snapshot. `open` waits a limited time for both
-   (`node/restores/handover.py`, `wait_until_recoverable`).
+7. It stores a marked sign, a first snapshot, and an unmarked sign. `open` waits a limited time for
+   all three (`node/restores/handover.py`, `wait_until_recoverable`).
 
 A deploy after a crash, or of several members
 ---------------------------------------------
@@ -106,8 +116,12 @@ A deploy after a crash, or of several members
 
 A deploy can itself be interrupted:
 
-- A sole node may be killed after it has stored its claim. The next empty node waits as after a
-  crash, and then ignores that claim (`recovery/automatic/rules.py`, `list_lasting_claims`).
+- A sole node may be killed after it has stored its claim or its marked sign. The next empty node
+  waits as after a crash, and then ignores both (`recovery/automatic/rules.py`,
+  `list_lasting_claims`). After a very first start, it founds another cluster instead.
+- A snapshot without a sign, or a change segment without a snapshot, would need an operator. While
+  a node marks its sign, it therefore uploads the sign first, and holds back its change segments
+  (`node/restores/sign_writer.py`, `wait_until_unmarked`).
 - In a quick rolling deploy, the old cluster may end before it has added a joining node. After 10 s
   without a leader or a peer that has a quorum (ten election timeouts, if that is longer), the node
   becomes empty again under a new member id, even if it has restarted meanwhile. It never does so
@@ -130,7 +144,7 @@ them from slowing later starts:
   that they do not delay its last upload.
 - A standalone node keeps only its last 20 ancestors in its lineage, and any that still has a
   snapshot. It keeps all if a destination is an empty directory or cannot be listed, even a
-  write-only one (`recovery/planning/ancestors.py`).
+  write-only one (`recovery/planning/ancestors.py`). No restore keeps more than the newest 9,999.
 - The claims of past deploys are never deleted. From generation 1,000 on, routine checks list only
   the recent ones (`recovery/source/claims.py`, `list_recent_claims`).
 
@@ -157,10 +171,13 @@ Terms
 - Hold: the state of an empty node that waits, with a reason and a hint for the operator. The node
   refuses reads, and announces `bootstrap_expect: 0`, so that no peer of any release forms a cluster
   with it.
+- Marked sign: the sign of a sole node that has started empty, and has neither finished starting nor
+  accepted a write. It names the restored revision, or 0 for a new cluster.
 - Sign of life, or sign: the object that a running cluster overwrites about every 30 s. It names the
   timeline and the voters. To sign is to store it.
 - Silence: the time for which an empty node could read the destinations, and saw no sign change.
 - Sole node: a node without peers or other members. A standalone node also has no Raft address.
-- Successor: a node that has restored the cluster's backups as a later generation.
+- Successor: a node that has restored the cluster's backups as a later generation, or has founded a
+  cluster in place of an unfinished first start.
 - Write-only destination: one that denies reads, but accepts a probe upload.
 """

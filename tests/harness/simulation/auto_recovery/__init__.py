@@ -20,12 +20,20 @@ replacements, and nodes that are killed or suspended after storing their claim. 
 
 - After a final sign, a start reads a constant number of objects.
 - A stored write is restored, blocks the start or raises an alert.
-- A claim never lapses if an operator made it, or if its node has stored a sign of life.
+- A claim never lapses if an operator made it, or if its node has stored an unmarked sign.
 - A restarted copy keeps the marker that identifies it as a copy.
 - An ancestor stays in the lineage while it has a snapshot.
 
+Unfinished starts (unfinished_starts.py) include kills at each step of `open`, also several in a
+row, and first starts that wake or return beside their successor. A sole node marks its sign of life
+until it has finished starting. The rules are:
+
+- A kill at any step of `open` needs no operator.
+- While the buckets accept signs, a node that has opened or accepted a write has removed its mark.
+- After a suspended start wakes, exactly one node serves.
+
 world.py imitates Raft, the backups and the restore. Every twentieth seed also runs a disaster on
-real clusters of one node, and every fifth seed deploys such a node. A run of 2,000 seeds interrupts
+real clusters of one node, and every fifth seed deploys such a node. A run of 2,600 seeds interrupts
 each step of opening and closing.
 
 Crashes lose no unsynced data. The simulation leaves out the last uploads of several members, and a

@@ -75,7 +75,7 @@ class DeploySteps:
     def _run_to_step(self, instance: Instance, counts_step: Callable[[str], bool]) -> None:
         """Let an instance open until it is suspended at the step of this history."""
         instance.suspend_at(self._step, counts_step)
-        self._platform.run_until(lambda: instance.suspended_at or instance.is_open, SLOW_S)
+        self._platform.run_until(instance.has_halted_or_opened, SLOW_S)
         instance.cancel_suspension()
         self._count("starts interrupted" if instance.suspended_at else "beyond the last step")
 
@@ -106,6 +106,17 @@ class DeploySteps:
 
     def _settle_rivals(self, old: Instance, new: Instance) -> None:
         """Check that exactly one of two instances keeps serving, and that it can be recovered."""
+        winner = self._find_winner(old, new)
+        if winner is old:
+            new.kill()
+            self._expect_lock(old, SLOW_S)
+        else:
+            old.stop()
+        self._expect_open(winner, set(), SLOW_S)
+        self._redeploy(winner)
+
+    def _find_winner(self, old: Instance, new: Instance) -> Instance:
+        """Let two instances run, and return the only one that keeps serving."""
         platform = self._platform
         platform.run_for(self._rng.choice((0, 0.5, 4, 8)))
         resume_process(new.name)
@@ -119,13 +130,7 @@ class DeploySteps:
             self._site.fail(f"split brain or no service: {old.fencing} and {new.fencing}")
         winner = serving[0]
         self._count("old nodes that continued" if winner is old else "old nodes that gave way")
-        if winner is old:
-            new.kill()
-            self._expect_lock(old, SLOW_S)
-        else:
-            old.stop()
-        self._expect_open(winner, set(), SLOW_S)
-        self._redeploy(winner)
+        return winner
 
     def _wake(self, instance: Instance) -> None:
         has_clock_stopped = self._rng.random() < 0.5

@@ -42,13 +42,14 @@ class Instance:
         ordinary_sign_read_s: When it first read a sign that is not final.
         failure_rate: The share of its requests that fail or are slow.
         fails: Whether a request always fails, given its bucket, operation and object.
+        slow_uploads: The buckets and objects whose uploads take some seconds.
     """
 
     def __init__(self, platform: Platform, name: str, disk: Path) -> None:
         self._platform = platform
         self.name = name
         self.disk = disk
-        self.has_started_empty = not disk.exists()
+        self.has_started_empty = not (disk / "CURRENT").exists()
         self.started_s = time.time()
         self.node: ControlPlane | None = None
         self.writes = set[str]()
@@ -57,6 +58,7 @@ class Instance:
         self.ordinary_sign_read_s: float | None = None
         self.failure_rate = 0.0
         self.fails: Callable[[str, str, str], bool] = lambda *_: False
+        self.slow_uploads = set[tuple[str, str]]()
         self.is_old_release = False
         self.is_unfenced = False
         self.is_open = False
@@ -84,6 +86,9 @@ class Instance:
     @property
     def has_lock(self) -> bool:
         return self.lock_until_s > time.time()
+
+    def has_halted_or_opened(self) -> bool:
+        return self.suspended_at is not None or self.is_open
 
     def suspend_at(self, step: int, counts_step: Callable[[str], bool] = bool) -> None:
         """Suspend the process after it has passed this number of the steps that count."""
@@ -135,6 +140,7 @@ class Instance:
         with suppress(HeroctlError):  # A node that has given way may refuse reads.
             self.writes = {setting.name for setting in node.settings.list(consistency="stale")}
         self.is_open = True
+        platform.checks.check_open(self)
         threading.Thread(target=self._write, args=[node]).start()
         while not self.is_stopping:
             self._hold_lock(node)

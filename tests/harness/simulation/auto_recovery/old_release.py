@@ -11,8 +11,11 @@ from unittest.mock import patch
 from heroctl_core.node.backups.services import NodeBackups
 from heroctl_core.node.restores.handover import Handover
 from heroctl_core.node.restores.sign_destination import SignDestination
+from heroctl_core.node.restores.start_mark import StartMark
 from heroctl_core.recovery.automatic import destinations
 from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, open_sign
+
+_init_mark: Final = StartMark.__init__
 
 
 def do_nothing(*_: object) -> None:
@@ -25,12 +28,18 @@ def sign_blindly(destination: SignDestination, sign: SignOfLife) -> bool:
 
 
 def _open_as_ordinary_sign(*arguments: Any) -> SignOfLife:
-    return replace(open_sign(*arguments), final=None)
+    return replace(open_sign(*arguments), final=None, starting_from=None)
+
+
+def _begin_without_mark(mark: StartMark, *arguments: Any) -> None:
+    _init_mark(mark, *arguments)
+    mark.end()
 
 
 _OLD_RULES: Final[tuple[tuple[object, str, Callable[..., object]], ...]] = (
     (Handover, "wait_until_recoverable", do_nothing),
     (Handover, "_record_final_sign", do_nothing),
+    (StartMark, "__init__", _begin_without_mark),
     (NodeBackups, "begin_closing", do_nothing),
     (NodeBackups, "store_last_writes", do_nothing),
     (SignDestination, "_read_and_overwrite", sign_blindly),

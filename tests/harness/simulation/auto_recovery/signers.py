@@ -108,6 +108,9 @@ class MemberSigner:
     def has_final_marker(self) -> bool:
         return False
 
+    def read_founding_marker(self) -> None:
+        return None
+
     def status(self) -> SimpleNamespace:
         process = self._process
         cluster = process.cluster

@@ -18,6 +18,8 @@ from heroctl_core.node.restores import sign_destination, signing_member
 from heroctl_core.node.restores.handover import Handover
 from heroctl_core.node.restores.sign_destination import SignDestination
 from heroctl_core.node.restores.sign_writer import SignWriter
+from heroctl_core.node.restores.start_mark import StartMark
+from heroctl_core.node.wiring import NodeWiring
 from heroctl_core.raft.generations.actions import GenerationActions
 from heroctl_core.recovery.applying import confirmation
 from heroctl_core.recovery.automatic import observations, rules, succession
@@ -92,6 +94,10 @@ def _let_any_process_clear_marker(
     procedure._overlap_ends_s = started_s + rules.OVERLAP_S
 
 
+def _pass_over_no_start(other: SignOfLife, own_timeline: str, _: object, **facts: bool) -> bool:
+    return succession.is_rival_of_founder(other, own_timeline, (), **facts)
+
+
 _Replacement = tuple[object, str, object]
 
 # The rules that only deploys.py reaches. None stands for all rules that 0.9.0 does not have.
@@ -136,13 +142,22 @@ DEPLOY_WITHOUT: Final[dict[str, _Replacement | None]] = {
     "recover-lapse-final": (procedure_module, "is_successor", _find_nothing),
     "recover-lapse-generation": (plan, "find_lowest_generation", lambda *_, **__: 0),
     "recover-signed-claim": (succession, "find_objection_to_lapse", _find_nothing),
+    "recover-mark": (StartMark, "read_revision", do_nothing),
+    "recover-mark-write": (WriteGate, "was_used", False),
+    "recover-mark-open": (Handover, "_remove_mark", do_nothing),
+    "recover-mark-wait": (SignWriter, "has_stored", lambda *_: True),
+    "recover-sign-first": (SignWriter, "_wait_for_first_sign", do_nothing),
+    "recover-founder": (sign_destination, "is_rival_of_founder", lambda *_, **__: False),
+    "recover-passed-over": (sign_destination, "is_rival_of_founder", _pass_over_no_start),
     "recover-overlap": (rules, "OVERLAP_S", 0.0),
     "recover-overlap-end": (rules, "OVERLAP_S", math.inf),
     "recover-restarted-copy": (RecoveryProcedure, "__init__", _let_any_process_clear_marker),
 }
 
-# The rules that only real_nodes.py reaches, because they need an operator.
+# The rules that only real_nodes.py reaches, because they need an operator or a server.
 OPERATOR_WITHOUT: Final[dict[str, _Replacement]] = {
+    "recover-mark-segments": (SignWriter, "wait_until_unmarked", do_nothing),
+    "recover-mark-reseal": (NodeWiring, "_is_starting", _find_nothing),
     "recover-manual-claim": (claims, "AUTOMATIC_CLAIM", b""),
     "recover-manual-generation": (
         plan,

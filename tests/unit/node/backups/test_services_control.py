@@ -66,6 +66,7 @@ class Site:
             SystemClock(),
             advance=lambda _: None,
             check_not_replaced=lambda _: None,
+            check_before_segment=lambda _: None,
         )
 
     def configure(self, **changes):

@@ -72,6 +72,7 @@ class Member:
         self.is_sole = lambda: is_sole
         self.list_keys = lambda: self.keys
         self.has_final_marker = lambda: False
+        self.read_founding_marker = lambda: None
         self.describe_cluster = lambda: None if self.successor else OWN
         self.describe_uploader = self.describe_cluster
         storages = [Storage("local", name, path=Path(name)) for name in destinations]

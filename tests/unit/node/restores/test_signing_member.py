@@ -7,8 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from heroctl_core.catalogue.write_gate import WriteGate
 from heroctl_core.node.keys.loading import NodeKeys
 from heroctl_core.node.restores.signing_member import SigningMember
+from heroctl_core.node.restores.start_mark import StartMark
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.memory_node import KEY
 from tests.harness.in_memory.replicator import InMemoryReplicator
@@ -30,7 +32,8 @@ def runtime():
 @pytest.fixture
 def member(runtime):
     conflicts = SimpleNamespace(contest=lambda *_, **__: pytest.fail("it writes to the disk"))
-    return SigningMember(runtime, conflicts, NodeKeys([KEY], KEY), ManualClock())
+    mark = StartMark(runtime, WriteGate(runtime))
+    return SigningMember(runtime, conflicts, NodeKeys([KEY], KEY), mark, ManualClock())
 
 
 def set_status(runtime, **changes):
