@@ -30,7 +30,7 @@ from heroctl_core.recovery.applying.confirmation import ConfirmationAttempt
 from heroctl_core.recovery.automatic import rules
 from heroctl_core.recovery.source import stored_ends
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.sites.recovering_site import SIGN, open_site, wait_for_warning
+from tests.harness.sites.recovering_site import SIGN, open_site, refuse_uploads, wait_for_warning
 from tests.harness.worker_nodes import stop_node
 
 ENDLESS_S = 10 * DEADLINE_S
@@ -46,20 +46,7 @@ def site(tmp_path, monkeypatch):
 
 @pytest.fixture
 def refused(monkeypatch):
-    """Return the set of suffixes whose uploads fail."""
-    suffixes = set()
-
-    def guard(upload):
-        def guarded(storage, name, *arguments, **options):
-            if name.endswith(tuple(suffixes)):
-                raise StorageUnavailable(f"{storage.name}: 503 Service Unavailable")
-            return upload(storage, name, *arguments, **options)
-
-        return guarded
-
-    monkeypatch.setattr(DirectoryStorage, "put_bytes", guard(DirectoryStorage.put_bytes))
-    monkeypatch.setattr(DirectoryStorage, "put", guard(DirectoryStorage.put))
-    return suffixes
+    return refuse_uploads(monkeypatch)
 
 
 def deploy(site, name, **arguments):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -11,14 +11,18 @@ from typing import Any
 import pytest
 
 from heroctl_core import ControlPlane, generate_key_file
+from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import load_key_file
+from heroctl_core.errors import StorageUnavailable
 from heroctl_core.node.restores import automatic_recovery, confirmation, sign_writer
 from heroctl_core.recovery.automatic import rules
 from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, open_sign, seal_sign
-from tests.harness.polling import wait
+from heroctl_core.recovery.planning import ancestors, plan
+from tests.harness.polling import DEADLINE_S, wait
 
 SIGN = "claims/heroctl-heroctl.alive"
+LINEAGE_MAX = 10_000
 
 
 class RecoveringSite:
@@ -58,6 +62,16 @@ class RecoveringSite:
             wait((self.bucket / SIGN).exists)
         self.replace_final_sign()
 
+    def fill_lineage(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Leave the backups of a cluster that has reached the limit, and needs every ancestor."""
+        self.open("founder", wait_s=DEADLINE_S).close()
+        invented = [(number, f"{number:016x}") for number in range(2, LINEAGE_MAX)]
+        with monkeypatch.context() as patch:
+            patch.setattr(plan, "shorten_lineage", lambda lineage, _: (*lineage, *invented))
+            patch.setattr(plan, "find_lowest_generation", lambda *_, **__: LINEAGE_MAX)
+            self.open("at the limit", wait_s=DEADLINE_S).close()
+        monkeypatch.setattr(ancestors, "RECENT_ANCESTORS", LINEAGE_MAX)
+
     def replace_final_sign(self, **changes: Any) -> None:
         """Make the last stop look like a crash."""
         sign = replace(self.read_sign(), final=None, **changes)
@@ -75,6 +89,23 @@ def open_site(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reco
     monkeypatch.setattr(sign_writer, "_POLL_S", 0.05)
     with ExitStack() as stack:
         yield RecoveringSite(directory, stack)
+
+
+def refuse_uploads(monkeypatch: pytest.MonkeyPatch) -> set[str]:
+    """Return a set to which the caller adds the suffixes whose uploads fail."""
+    suffixes = set[str]()
+
+    def guard(upload: Callable[..., object]) -> Callable[..., object]:
+        def guarded(storage: DirectoryStorage, name: str, *values: Any, **options: Any) -> object:
+            if name.endswith(tuple(suffixes)):
+                raise StorageUnavailable(f"{storage.name}: 503 Service Unavailable")
+            return upload(storage, name, *values, **options)
+
+        return guarded
+
+    monkeypatch.setattr(DirectoryStorage, "put_bytes", guard(DirectoryStorage.put_bytes))
+    monkeypatch.setattr(DirectoryStorage, "put", guard(DirectoryStorage.put))
+    return suffixes
 
 
 def wait_for_warning(node: ControlPlane, text: str) -> str:

@@ -168,7 +168,7 @@ class UnfinishedStartEpisodes(StartEpisodes):
         if not platform.run_until(lambda: platform.checks.has_only_marked_signs(starter), SLOW_S):
             self._site.fail(f"no mark: {starter.name} has not marked its sign")
         if self._step % 4 < 2:
-            platform.run_for(self._rng.uniform(0, 5))
+            platform.run_for(self._rng.uniform(1, 5))  # The long wait has left coarse timers.
             assert starter.node is not None
             starter.node.settings.put("early", "acknowledged")
             platform.run_for(_AT_ONCE_S)

@@ -24,6 +24,8 @@ NEW_KEY = BackupKey(b"n" * 32)
 NAME = "heroctl-shop.alive"
 OWN = SignOfLife("0123456789ab-g1-a", ("",), 0)
 LATER = replace(OWN, timeline="0123456789ab-g2-b")
+MARKED = replace(OWN, starting_from=0)
+FOREIGN = replace(OWN, timeline="ba9876543210-g1-c")
 OUTAGE = StorageUnavailable("main: 503 Service Unavailable")
 
 
@@ -72,13 +74,18 @@ class Member:
         self.is_sole = lambda: is_sole
         self.list_keys = lambda: self.keys
         self.has_final_marker = lambda: False
-        self.read_founding_marker = lambda: None
-        self.describe_cluster = lambda: None if self.successor else OWN
+        self.sign = OWN
+        self.passed_over = None
+        self.read_founding_marker = lambda: self.passed_over
+        self.describe_cluster = lambda: None if self.successor else self.sign
         self.describe_uploader = self.describe_cluster
         storages = [Storage("local", name, path=Path(name)) for name in destinations]
         backup = SimpleNamespace(storage=storages)
         config = SimpleNamespace(cluster=SimpleNamespace(name="shop"), backup=backup)
         self.writer = SignWriter(self, lambda: config, world)
+
+    def clear_founding_marker(self):
+        self.passed_over = None
 
     def give_way(self, timeline):
         self.successor = timeline
@@ -251,3 +258,88 @@ def test_node_that_gives_way_during_the_check_uploads_nothing(world):
     world.main.list = give_way_and_list
     with pytest.raises(StorageUnavailable, match="may have replaced"):
         member.writer.check_not_replaced("main")
+
+
+def start_founder(world, *passed_over):
+    founder = Member(world)
+    founder.sign = MARKED
+    founder.passed_over = passed_over
+    world.run([founder], 1)
+    return founder
+
+
+def test_marked_sign_is_replaced_at_once_and_only_then_counts_as_stored(world):
+    founder = start_founder(world)
+    assert not founder.writer.has_stored(OWN.timeline)
+    assert founder.passed_over is not None
+    founder.sign = OWN
+    assert world.run([founder], 1)
+    assert founder.writer.has_stored(OWN.timeline)
+    assert founder.passed_over is None
+
+
+def test_mark_can_be_removed_after_the_writer_has_stopped(world):
+    founder = start_founder(world)
+    founder.writer.stop()
+    founder.writer.remove_mark()
+    founder.writer.wait(DEADLINE_S)
+    assert open_sign(world.read(), "shop", [KEY]) == OWN
+
+
+def test_only_a_founder_gives_way_to_another_cluster(world):
+    founder = start_founder(world)
+    world.slept_s += 100
+    world.main.put_bytes(NAME, seal_sign(FOREIGN, "shop", KEY))
+    assert not world.run([founder], 1)
+    assert founder.successor == FOREIGN.timeline
+    assert world.run([Member(world)], 1)
+
+
+def test_founder_replaces_the_sign_that_it_has_passed_over(world):
+    world.main.put_bytes(NAME, seal_sign(replace(FOREIGN, starting_from=0), "shop", KEY))
+    assert start_founder(world, FOREIGN.timeline).successor is None
+    assert open_sign(world.read(), "shop", [KEY]) == MARKED
+
+
+def test_founder_whose_late_upload_hid_its_successor_gives_way_at_the_next_sign(world):
+    founder = start_founder(world)
+    founder.sign = OWN
+    world.run([founder], 1)
+    world.main.put_bytes(NAME, seal_sign(FOREIGN, "shop", KEY))
+    world.run([founder], 30)
+    assert founder.successor == FOREIGN.timeline
+
+
+@pytest.mark.parametrize("has_timed_out", [False, True])
+def test_founder_that_is_suspended_during_its_read_reads_again(world, has_timed_out):
+    def read_and_sleep(*arguments):
+        del world.main.read_start
+        sealed = world.main.read_start(*arguments)
+        world.slept_s += 100
+        world.main.put_bytes(NAME, seal_sign(FOREIGN, "shop", KEY))
+        if has_timed_out:
+            raise OUTAGE
+        return sealed
+
+    founder = start_founder(world)
+    founder.sign = OWN
+    world.main.read_start = read_and_sleep
+    founder.writer.store_if_due()
+    founder.writer.wait(DEADLINE_S)
+    assert founder.successor == FOREIGN.timeline
+    assert open_sign(world.read(), "shop", [KEY]) == FOREIGN
+
+
+def test_starting_node_stores_its_sign_before_a_snapshot_may_be_uploaded(world):
+    member = Member(world)
+    member.sign = MARKED
+    member.writer.check_not_replaced("main")
+    assert world.read() is not None
+
+
+def test_failing_sign_does_not_keep_a_starting_node_from_uploading(world):
+    world.main.failures["put"] = PermissionMissing("main: the object is locked")
+    member = Member(world)
+    member.sign = MARKED
+    member.writer.check_not_replaced("main")
+    assert member.writer.warnings

@@ -20,6 +20,7 @@ from tests.harness.in_memory.replicator import InMemoryReplicator
 def runtime():
     runtime = InMemoryReplicator()
     runtime.is_disk_full = False
+    runtime.header = None
     runtime.generations = SimpleNamespace(
         confirmed=True,
         contested=None,
@@ -76,3 +77,14 @@ def test_withdrawn_node_uploads_only_to_free_the_disk_of_a_current_generation(
 def test_node_with_a_full_disk_gives_way_without_writing(runtime, member):
     runtime.is_disk_full = True
     assert member.give_way("0123456789ab-g2-b")
+
+
+def test_only_a_sole_node_marks_its_sign(runtime, member):
+    assert member.describe_cluster().starting_from == 0
+    runtime.generations.settings.peers = {"n2": "n2.test:1"}
+    assert not member.describe_cluster().is_marked
+
+
+def test_node_that_restarts_with_its_disk_marks_nothing(runtime):
+    runtime.header = runtime.generations.directory.header
+    assert StartMark(runtime, WriteGate(runtime)).read_revision() is None

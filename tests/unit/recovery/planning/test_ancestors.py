@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from heroctl_core.backup.inventory.catalog import Catalog, Location
 from heroctl_core.backup.naming.names import build_archive_name
 from heroctl_core.backup.storage.directory import DirectoryStorage
@@ -22,6 +24,13 @@ def test_last_twenty_ancestors_and_those_with_snapshots_remain():
 
 def test_every_ancestor_remains_if_the_snapshots_are_unknown():
     assert shorten_lineage(LINEAGE, None) == LINEAGE
+
+
+@pytest.mark.parametrize("with_snapshots", [None, range(20_000)])
+def test_new_generation_always_fits_into_a_snapshot(with_snapshots):
+    full = tuple((number, "a" * 16) for number in range(1, 10_001))
+    assert shorten_lineage(full, with_snapshots) == full[1:]
+    assert shorten_lineage(full[1:], with_snapshots) == full[1:]
 
 
 def test_shortened_lineage_extends_only_the_ancestors_that_it_names():

@@ -1,0 +1,146 @@
+"""When a real node marks its sign of life, and when it removes the mark.
+
+The simulation kills and suspends such nodes at every step.
+"""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from heroctl_cli import main
+from heroctl_core import Client
+from heroctl_core.node.restores import handover, sign_writer
+from heroctl_core.node.restores.handover import Handover
+from heroctl_core.recovery.automatic import rules
+from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.recovering_site import SIGN, open_site, refuse_uploads, wait_for_warning
+
+ENDLESS_S = 10 * DEADLINE_S
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    with open_site(tmp_path, monkeypatch) as site:
+        # Only the events under test may end the mark, or renew the sign.
+        monkeypatch.setattr(handover, "_UNREADY_MAX_S", ENDLESS_S)
+        monkeypatch.setattr(handover, "_UNMARK_TIMEOUT_S", DEADLINE_S)
+        monkeypatch.setattr(sign_writer, "_POLL_S", ENDLESS_S)
+        yield site
+
+
+@pytest.fixture
+def refused(monkeypatch):
+    return refuse_uploads(monkeypatch)
+
+
+def start_without_snapshot(site, refused, name):
+    refused.add(".tar.gz")
+    node = site.open(name, wait_s=0)
+    wait(lambda: (site.bucket / SIGN).exists() and site.read_sign().is_marked)
+    return node
+
+
+def copy_bucket(site):
+    """Return a bucket with what a kill at this moment would leave."""
+    return shutil.copytree(site.bucket, site.directory / "after the kill")
+
+
+def test_sign_names_the_restored_revision_until_the_snapshot_is_stored(site, refused):
+    with site.open("old", wait_s=DEADLINE_S) as old:
+        old.settings.put("greeting", "hello")
+    revision = site.read_sign().final.revision
+    node = start_without_snapshot(site, refused, "new")
+    assert site.read_sign().starting_from == revision
+    assert node.settings.get("greeting").value == "hello"
+    assert site.read_sign().is_marked
+    assert not node.status().is_ready
+    refused.clear()
+    wait(lambda: node.status().is_ready)
+    assert not site.read_sign().is_marked
+
+
+def write_through_the_socket(node):
+    with Client(node.address) as client:
+        client.settings.put("greeting", "hello")
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda node: node.settings.put("greeting", "hello"),
+        lambda node: node.locks.hold("migration", holder="me", ttl_s=10),
+        write_through_the_socket,
+    ],
+    ids=["library", "lock", "client"],
+)
+def test_first_write_removes_the_mark(site, refused, write):
+    node = start_without_snapshot(site, refused, "first")
+    wait(lambda: write(node) or True)
+    wait(lambda: not site.read_sign().is_marked)
+    assert not node.status().is_ready
+    refused.clear()
+
+
+def test_write_while_closing_removes_the_mark(site, refused, monkeypatch):
+    stop = Handover.stop
+
+    def stop_and_write(self):
+        stop(self)
+        node.settings.put("greeting", "hello")
+
+    node = start_without_snapshot(site, refused, "first")
+    with monkeypatch.context() as patch:
+        patch.setattr(Handover, "stop", stop_and_write)
+        patch.setattr(node._wiring.backups, "store_last_writes", lambda *_: None)
+        node.close()
+    wait(lambda: not site.read_sign().is_marked)
+
+
+def test_open_that_gives_up_waiting_has_removed_the_mark(site, refused):
+    refused.add(".tar.gz")
+    node = site.open("first", wait_s=0.5)
+    wait(lambda: node.status().is_ready)
+    assert not site.read_sign().is_marked
+    refused.clear()
+
+
+def test_killed_first_start_is_replaced_and_gives_way_when_its_disk_returns(
+    site, refused, monkeypatch
+):
+    first = start_without_snapshot(site, refused, "first")
+    bucket = copy_bucket(site)
+    monkeypatch.setattr(first._wiring.backups, "store_last_writes", lambda *_: None)
+    first.close()
+    refused.clear()
+    successor = site.open("second", backup=bucket, wait_s=DEADLINE_S)
+    assert not (site.directory / "second" / "founding.json").exists()
+    wait_for_warning(site.open("first", backup=bucket, wait_s=0), "CONTESTED")
+    successor.settings.put("greeting", "hello")
+
+
+def test_manual_restore_of_an_empty_node_is_not_marked(site, refused, monkeypatch):
+    site.lose_standalone_node()
+    lost = site.read_sign().timeline
+    monkeypatch.setattr(rules, "SILENCE_S", ENDLESS_S)
+    refused.add(".tar.gz")
+    node = site.open("new", wait_s=0)
+    wait_for_warning(node, "has been silent")
+    monkeypatch.setenv("HEROCTL_DATA_DIR", str(site.directory / "new"))
+    restore = "snapshot restore --latest --force-bootstrap --yes --confirm-cluster heroctl"
+    assert main.run(restore.split()) == 0
+    assert main.run(["cluster", "resume", "--others-destroyed"]) == 0
+    wait(lambda: site.read_sign().timeline != lost)
+    assert not site.read_sign().is_marked
+    refused.clear()
+
+
+def test_node_with_peers_marks_nothing(site, refused):
+    refused.add(".tar.gz")
+    for number in range(3):
+        site.open_member(f"member-{number}", number)
+    wait((site.bucket / SIGN).exists)
+    assert not site.read_sign().is_marked
+    assert not list(site.directory.glob("member-*/founding.json"))
+    refused.clear()

@@ -1,0 +1,81 @@
+"""What release 0.11.0 makes of the marked sign and the full lineage that this code stores."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.releases import RELEASES, install_release
+from tests.harness.sites.recovering_site import SIGN, open_site, refuse_uploads
+
+pytestmark = pytest.mark.process
+
+# It prints the settings once it is ready, or the warning that asks for an operator.
+PROGRAM = """
+import sys, time
+from heroctl_core import ControlPlane
+from heroctl_core.node.restores import automatic_recovery, confirmation
+from heroctl_core.recovery.automatic import rules
+
+rules.SILENCE_S = automatic_recovery._READ_INTERVAL_S = confirmation.CLAIM_WAIT_S = 0.1
+disk, key, bucket = sys.argv[1:]
+with ControlPlane.open(data_dir=disk, key_file=key, backup=bucket, recover=True, wait_s=0) as cp:
+    while not (status := cp.status()).is_ready:
+        for warning in status.warnings:
+            if "no state yet" in warning and "no action is needed" not in warning:
+                print(warning)
+                sys.exit()
+        time.sleep(0.05)
+    print(*sorted(setting.name for setting in cp.settings.list()))
+"""
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    return install_release(RELEASES["0.11.0"], tmp_path_factory.mktemp("release"))
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    with open_site(tmp_path, monkeypatch) as site:
+        yield site
+
+
+def start_release(release, site, bucket):
+    return subprocess.check_output(
+        [sys.executable, "-P", "-c", PROGRAM, site.directory / "release", site.key, bucket],
+        env=os.environ | {"PYTHONPATH": str(release)},
+        text=True,
+        timeout=DEADLINE_S,
+    )
+
+
+@pytest.mark.parametrize(
+    ("is_first_start", "reason"),
+    [(True, "there is no snapshot of it"), (False, "an earlier recovery has claimed")],
+)
+def test_release_reads_a_marked_sign_and_waits_for_an_operator(
+    release, site, monkeypatch, is_first_start, reason
+):
+    if not is_first_start:
+        site.open("old", wait_s=DEADLINE_S).close()
+    refused = refuse_uploads(monkeypatch)
+    refused.add(".tar.gz")
+    site.open("killed", wait_s=0)
+    wait(lambda: (site.bucket / SIGN).exists() and site.read_sign().is_marked)
+    bucket = shutil.copytree(site.bucket, site.directory / "after the kill")
+    refused.clear()
+    assert reason in start_release(release, site, bucket)
+
+
+def test_release_restores_a_lineage_that_was_cut_to_the_limit(release, site, monkeypatch):
+    site.fill_lineage(monkeypatch)
+    with site.open("capped", wait_s=DEADLINE_S) as node:
+        assert node.status().raft.lineage[0].number == 2
+        node.settings.put("capped", "written")
+    assert start_release(release, site, site.bucket) == "capped\n"
