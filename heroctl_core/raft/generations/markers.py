@@ -17,7 +17,7 @@ from .rules import DepartureRecord
 COPY: Final = "copy"
 # The node may have stored a final sign, which tells a successor that it grants no more locks.
 FINAL_SIGN: Final = "final_sign"
-# A sole node with `cluster.recover` has founded its cluster, and has stored no unmarked sign yet.
+# A sole node with `cluster.recover` has founded its cluster, and gives way to another founder.
 FOUNDING: Final = "founding"
 
 log = logging.getLogger("heroctl.raft")

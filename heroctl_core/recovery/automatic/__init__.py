@@ -70,9 +70,10 @@ limit. docs/how-to/automatic-recovery.md describes the resulting risks for users
    marked signs, after the silence, and only if the backups end at the marked revision. A node that
    has opened or accepted a write removes its mark at once. If the earlier node was only suspended,
    or returns with its disk, one of the two gives way.
-   - Limit: if the mark cannot be removed, and the node serves and is killed, its writes are lost.
+   - Limit: a node that is killed after a write, and before its mark is removed, loses that write.
      A suspended node's upload can arrive late, as in invariant 6. A node that restarts with its
-     disk marks nothing, so its successor may need an operator if that disk is then lost too.
+     disk marks nothing, so its successor may need an operator if that disk is then lost too. The
+     disk of a first start does not recognize a successor that has changed the key.
    - Enforced: `node/restores/start_mark.py`, `read_revision`; `recovery/automatic/rules.py`,
      `is_start_from_latest_state`; `recovery/automatic/succession.py`, `is_rival_of_founder`
    - Tested: `tests/harness/simulation/auto_recovery/unfinished_starts.py`, `crash_while_opening`

@@ -42,11 +42,6 @@ def start_without_snapshot(site, refused, name):
     return node
 
 
-def copy_bucket(site):
-    """Return a bucket with what a kill at this moment would leave."""
-    return shutil.copytree(site.bucket, site.directory / "after the kill")
-
-
 def test_sign_names_the_restored_revision_until_the_snapshot_is_stored(site, refused):
     with site.open("old", wait_s=DEADLINE_S) as old:
         old.settings.put("greeting", "hello")
@@ -107,17 +102,36 @@ def test_open_that_gives_up_waiting_has_removed_the_mark(site, refused):
 
 
 def test_killed_first_start_is_replaced_and_gives_way_when_its_disk_returns(
-    site, refused, monkeypatch
+    site, refused, monkeypatch, caplog
 ):
     first = start_without_snapshot(site, refused, "first")
-    bucket = copy_bucket(site)
+    left = shutil.copytree(site.bucket, site.directory / "after the kill")
     monkeypatch.setattr(first._wiring.backups, "store_last_writes", lambda *_: None)
     first.close()
     refused.clear()
-    successor = site.open("second", backup=bucket, wait_s=DEADLINE_S)
-    assert not (site.directory / "second" / "founding.json").exists()
-    wait_for_warning(site.open("first", backup=bucket, wait_s=0), "CONTESTED")
+    shutil.rmtree(site.bucket)
+    left.rename(site.bucket)
+    successor = site.open("second", wait_s=DEADLINE_S)
+    assert "if that start accepted any writes, they are lost" in caplog.text
+    wait_for_warning(site.open("first", wait_s=0), "CONTESTED")
     successor.settings.put("greeting", "hello")
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_restarted_founder_gives_way_only_where_it_has_founded(site, has_moved):
+    """A corrected destination has the real cluster, which the operator restores into this node."""
+    first_bucket = site.directory / "mistyped" if has_moved else site.bucket
+    first_bucket.mkdir(exist_ok=True)
+    site.open("first", backup=first_bucket, wait_s=DEADLINE_S).close()
+    shutil.rmtree(first_bucket)
+    site.bucket.mkdir(exist_ok=True)
+    site.open("second", wait_s=DEADLINE_S).close()
+    other = site.read_sign().timeline
+    node = site.open("first", wait_s=0)
+    if has_moved:
+        wait(lambda: site.read_sign().timeline != other)
+    else:
+        wait_for_warning(node, "CONTESTED")
 
 
 def test_manual_restore_of_an_empty_node_is_not_marked(site, refused, monkeypatch):

@@ -108,7 +108,7 @@ class MemberSigner:
     def has_final_marker(self) -> bool:
         return False
 
-    def read_founding_marker(self) -> None:
+    def read_founding_marker(self, _: Storage) -> None:
         return None
 
     def status(self) -> SimpleNamespace:

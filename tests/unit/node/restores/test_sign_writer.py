@@ -76,16 +76,13 @@ class Member:
         self.has_final_marker = lambda: False
         self.sign = OWN
         self.passed_over = None
-        self.read_founding_marker = lambda: self.passed_over
+        self.read_founding_marker = lambda _: self.passed_over
         self.describe_cluster = lambda: None if self.successor else self.sign
         self.describe_uploader = self.describe_cluster
         storages = [Storage("local", name, path=Path(name)) for name in destinations]
         backup = SimpleNamespace(storage=storages)
         config = SimpleNamespace(cluster=SimpleNamespace(name="shop"), backup=backup)
         self.writer = SignWriter(self, lambda: config, world)
-
-    def clear_founding_marker(self):
-        self.passed_over = None
 
     def give_way(self, timeline):
         self.successor = timeline
@@ -271,11 +268,30 @@ def start_founder(world, *passed_over):
 def test_marked_sign_is_replaced_at_once_and_only_then_counts_as_stored(world):
     founder = start_founder(world)
     assert not founder.writer.has_stored(OWN.timeline)
-    assert founder.passed_over is not None
     founder.sign = OWN
     assert world.run([founder], 1)
     assert founder.writer.has_stored(OWN.timeline)
-    assert founder.passed_over is None
+
+
+def test_sign_counts_as_stored_only_when_no_working_destination_has_the_mark(world):
+    member = Member(world, destinations=("main", "second"))
+    member.sign = MARKED
+    world.run([member], 1)
+    released = threading.Event()
+
+    def hang_and_fail(*_):
+        released.wait()
+        raise OUTAGE
+
+    world.storages["second"].put_bytes = hang_and_fail
+    member.sign = OWN
+    try:
+        member.writer.store_if_due()
+        wait(lambda: member.writer._destinations[0].has_unmarked_sign)
+        assert not member.writer.has_stored(OWN.timeline)
+    finally:
+        released.set()
+    wait(lambda: member.writer.has_stored(OWN.timeline))
 
 
 def test_mark_can_be_removed_after_the_writer_has_stopped(world):

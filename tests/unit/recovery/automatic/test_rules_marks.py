@@ -121,7 +121,7 @@ def test_any_other_trace_of_a_cluster_prevents_a_new_one(second: DestinationRead
     [
         (True, True, False, False),
         (True, False, True, False),
-        (False, True, True, False),
+        (False, True, True, True),
         (False, False, True, True),
     ],
 )
