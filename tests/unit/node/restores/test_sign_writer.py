@@ -359,3 +359,13 @@ def test_failing_sign_does_not_keep_a_starting_node_from_uploading(world):
     member.sign = MARKED
     member.writer.check_not_replaced("main")
     assert member.writer.warnings
+
+
+def test_node_that_has_woken_uploads_nothing_beside_a_successors_sign_without_a_claim(world):
+    member = Member(world)
+    world.run([member], 100)
+    world.slept_s += 100
+    assert world.run([member], 1)
+    world.main.put_bytes(NAME, seal_sign(LATER, "shop", KEY))
+    with pytest.raises(StorageUnavailable, match="may have replaced"):
+        member.writer.check_not_replaced("main")
