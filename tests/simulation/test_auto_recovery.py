@@ -62,7 +62,7 @@ DEPLOY_FAILURES = {
     "recover-established": ("restore test", 0, "an established node has given way"),
     "recover-wall-clock": ("late return", 8, "has not given way"),
     "recover-late-upload": ("late return", 4, "conflicting timelines"),
-    "recover-recent-claim": ("suspension", 15, "conflicting timelines"),
+    "recover-recent-claim": ("suspended claimant", 21, "conflicting timelines"),
     "recover-second-read": ("late return", 0, "has not given way"),
     "recover-recent-generations": ("weeks of deploys", 1, "growing start"),
     "recover-inheritance": ("late write", 0, "silent loss"),

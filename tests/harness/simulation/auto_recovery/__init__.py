@@ -33,7 +33,7 @@ until it has finished starting. The rules are:
 - After a suspended start wakes, exactly one node serves.
 
 world.py imitates Raft, the backups and the restore. Every twentieth seed also runs a disaster on
-real clusters of one node, and every fifth seed deploys such a node. A run of 2,600 seeds interrupts
+real clusters of one node, and every fifth seed deploys such a node. A run of 2,700 seeds interrupts
 each step of opening and closing.
 
 Crashes lose no unsynced data. The simulation leaves out the last uploads of several members, and a

@@ -16,6 +16,7 @@ from heroctl_core.recovery.automatic import destinations
 from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, open_sign
 
 _init_mark: Final = StartMark.__init__
+_close_backups: Final = NodeBackups.close
 
 
 def do_nothing(*_: object) -> None:
@@ -36,11 +37,16 @@ def _begin_without_mark(mark: StartMark, *arguments: Any) -> None:
     mark.end()
 
 
+def _close_without_due_work(backups: NodeBackups, extra_upload_s: float, _: object) -> None:
+    _close_backups(backups, extra_upload_s, None)
+
+
 _OLD_RULES: Final[tuple[tuple[object, str, Callable[..., object]], ...]] = (
     (Handover, "wait_until_recoverable", do_nothing),
     (Handover, "_record_final_sign", do_nothing),
     (StartMark, "__init__", _begin_without_mark),
     (NodeBackups, "begin_closing", do_nothing),
+    (NodeBackups, "close", _close_without_due_work),
     (NodeBackups, "store_last_writes", do_nothing),
     (SignDestination, "_read_and_overwrite", sign_blindly),
     (SignDestination, "check_not_replaced", do_nothing),
