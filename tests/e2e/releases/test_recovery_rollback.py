@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.releases import RELEASES, install_release
 from tests.harness.sites.recovering_site import SIGN, open_site, refuse_uploads
@@ -17,21 +18,21 @@ pytestmark = pytest.mark.process
 
 # It prints the settings once it is ready, or the warning that asks for an operator.
 PROGRAM = """
-import sys, time
+import sys
 from heroctl_core import ControlPlane
 from heroctl_core.node.restores import automatic_recovery, confirmation
 from heroctl_core.recovery.automatic import rules
+from tests.harness.polling import wait
 
 rules.SILENCE_S = automatic_recovery._READ_INTERVAL_S = confirmation.CLAIM_WAIT_S = 0.1
 disk, key, bucket = sys.argv[1:]
 with ControlPlane.open(data_dir=disk, key_file=key, backup=bucket, recover=True, wait_s=0) as cp:
-    while not (status := cp.status()).is_ready:
-        for warning in status.warnings:
-            if "no state yet" in warning and "no action is needed" not in warning:
-                print(warning)
-                sys.exit()
-        time.sleep(0.05)
-    print(*sorted(setting.name for setting in cp.settings.list()))
+    def list_requests():
+        holds = [warning for warning in cp.status().warnings if "no state yet" in warning]
+        return [hold for hold in holds if "no action is needed" not in hold]
+
+    wait(lambda: cp.status().is_ready or list_requests())
+    print(*list_requests() or sorted(setting.name for setting in cp.settings.list()))
 """
 
 
@@ -49,7 +50,7 @@ def site(tmp_path, monkeypatch):
 def start_release(release, site, bucket):
     return subprocess.check_output(
         [sys.executable, "-P", "-c", PROGRAM, site.directory / "release", site.key, bucket],
-        env=os.environ | {"PYTHONPATH": str(release)},
+        env=os.environ | {"PYTHONPATH": f"{release}:{ROOT}"},
         text=True,
         timeout=DEADLINE_S,
     )
