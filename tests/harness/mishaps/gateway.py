@@ -37,12 +37,14 @@ class ClockGateway:
         credentials: The key with which requests reach MinIO.
         archived: The objects that respond as if they were in Glacier, which MinIO cannot imitate.
         last_request_s: The simulated time of the latest request.
+        on_change: Called when MinIO has executed a PUT or DELETE, before the client learns of it.
     """
 
     def __init__(self, upstream: S3Server, now_s: Callable[[], float]) -> None:
         self.credentials = Credentials(upstream.access_key_id, upstream.secret_access_key)
         self.archived: set[str] = set()
         self.last_request_s = 0.0
+        self.on_change: Callable[[], object] = lambda: None
         self._host = urlsplit(upstream.endpoint_url).netloc
         self._tls = upstream.client_tls()
         self._now_s = now_s
@@ -65,6 +67,8 @@ class ClockGateway:
         if method == "PUT":
             self._stored_s[key] = self._now_s()
         status, fields, content = self._forward(method, path, headers, body)
+        if method in ("PUT", "DELETE"):
+            self.on_change()
         fields.pop("Transfer-Encoding", None)
         fields["Date"] = formatdate(self._now_s(), usegmt=True)
         if "Last-Modified" in fields:
@@ -96,7 +100,10 @@ class _GatewayHandler(BaseHTTPRequestHandler):
             super().__init__(*arguments)
 
     def do_GET(self) -> None:
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        size_bytes = int(self.headers.get("Content-Length", 0))
+        body = self.rfile.read(size_bytes)
+        if len(body) < size_bytes:  # The client was killed, and MinIO would wait for the rest.
+            raise ConnectionAbortedError
         headers = dict(self.headers)
         status, fields, content = self._gateway.respond(self.command, self.path, headers, body)
         if self.command != "HEAD":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import random
 import shutil
 import sys
 import tempfile
@@ -12,12 +13,15 @@ from pathlib import Path
 
 from heroctl_core.errors import HeroctlError
 from tests.harness.releases import RELEASES
+from tests.harness.servers.minio_server import PROGRAM as MINIO
 
 from .bounds import Sample, check_limits, check_memory_growth, check_trends
 from .calendar import plan_days
 from .embedded.run import run_embedded_soak
 from .report import format_day, format_measurements
 from .scenario import SoakScenario
+from .script.run import run_script_soak
+from .script.scenario import ScriptOptions
 from .site import START, AgingSite, SoakFailure, describe_failure
 
 
@@ -50,19 +54,42 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--days", type=int, default=45, metavar="N", help="days on which the site runs (default 45)"
     )
-    parser.add_argument(
+    modes = parser.add_mutually_exclusive_group()
+    modes.add_argument(
         "--embedded",
         action="store_true",
         help="age the README's program on small volumes, instead of servers",
     )
+    modes.add_argument(
+        "--script",
+        action="store_true",
+        help="age a script that opens, writes and closes every six hours, instead of servers",
+    )
     parser.add_argument(
-        "--release", choices=RELEASES, help="with --embedded, test a release instead of this code"
+        "--release",
+        choices=RELEASES,
+        help="with --embedded or --script, test a release instead of this code",
+    )
+    parser.add_argument(
+        "--seed", type=int, metavar="N", help="with --script, the seed of the kills (default: new)"
+    )
+    parser.add_argument(
+        "--retention-days",
+        type=int,
+        metavar="N",
+        help="with --script, the script's backup.retention_days (default: not set)",
     )
     arguments = parser.parse_args()
     if arguments.days < 1:
         parser.error("--days must be at least 1")
-    if arguments.release and not arguments.embedded:
-        parser.error("--release needs --embedded")
+    if arguments.release and not (arguments.embedded or arguments.script):
+        parser.error("--release needs --embedded or --script")
+    if not arguments.script and (arguments.seed, arguments.retention_days) != (None, None):
+        parser.error("--seed and --retention-days need --script")
+    if arguments.retention_days is not None and arguments.retention_days < 1:
+        parser.error("--retention-days must be at least 1")
+    if arguments.script and not MINIO.exists():
+        parser.error("--script needs MinIO, which scripts/test --system installs")
     if arguments.embedded and os.geteuid() != 0:
         parser.error("--embedded needs root, because it mounts the members' volumes")
     return arguments
@@ -76,6 +103,10 @@ def main() -> int:
     print(f"logs and data are in {directory}, which is kept unless the test passes", flush=True)
     if arguments.embedded:
         problems = run_embedded_soak(directory, day_count, arguments.release)
+    elif arguments.script:
+        seed = random.randrange(10**6) if arguments.seed is None else arguments.seed
+        options = ScriptOptions(day_count, seed, arguments.retention_days)
+        problems = run_script_soak(directory, options, arguments.release)
     else:
         with AgingSite(directory) as site:
             problems = run_soak(site, day_count)

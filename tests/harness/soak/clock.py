@@ -96,3 +96,21 @@ class AgingClock:
         busy = self._processes.list_threads()
         while (busy := list(filter(is_thread_busy, busy))) and time.monotonic() < end_s:
             self._closed.wait(_WAKE_UP_S)
+
+
+class CautiousClock(AgingClock):
+    """A clock that skips ahead only while all threads rest at the same time.
+
+    Threads that pass requests to each other rest in turn. `AgingClock` skips ahead meanwhile, which
+    would use up a budget of a few seconds for many requests.
+    """
+
+    def _wait_until_idle(self, timeout_s: float) -> None:
+        end_s = time.monotonic() + timeout_s
+        while not self._is_idle() and time.monotonic() < end_s:
+            self._closed.wait(_WAKE_UP_S)
+
+    def _is_idle(self) -> bool:
+        """Check each thread twice, because work can pass to one that was already checked."""
+        threads = self._processes.list_threads()
+        return not any(map(is_thread_busy, [*threads, *threads]))

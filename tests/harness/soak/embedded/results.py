@@ -8,6 +8,8 @@ from typing import Final
 
 from tests.harness.leader_stalls import StallResult
 
+from ..requirements import Requirement
+
 BASELINE_BACKUP: Final = 10
 GROWTH_RATIO_MAX: Final = 1.25
 LOCK_FREED_MAX_S: Final = 25
@@ -34,16 +36,6 @@ class ServiceSample:
     peak_bytes: int
     needed_bytes: int
     free_bytes: int
-
-
-@dataclass(frozen=True, slots=True)
-class Requirement:
-    """One row of the final table. `is_met` is None if the run was too short to tell."""
-
-    subject: str
-    required: str
-    measured: str
-    is_met: bool | None
 
 
 def judge_operation(problems: Sequence[str]) -> Requirement:
@@ -100,14 +92,4 @@ def format_sample(sample: ServiceSample) -> str:
         f"{sample.stage:8}  allocated {members} MB  "
         f"peak {sample.peak_bytes / 1e6:3.0f} of {sample.needed_bytes / 1e6:.0f} MB  "
         f"disk {sample.free_bytes / 1e6:3.0f} MB free"
-    )
-
-
-def format_requirement(requirement: Requirement) -> str:
-    """Return the lines of one row of the final table."""
-    verdict = {True: "met", False: "NOT MET", None: "unknown"}[requirement.is_met]
-    return (
-        f"{verdict:9}{requirement.subject}\n"
-        f"{'':11}required: {requirement.required}\n"
-        f"{'':11}measured: {requirement.measured}"
     )

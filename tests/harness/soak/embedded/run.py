@@ -14,10 +14,10 @@ from heroctl_core.errors import HeroctlError
 from tests.harness.leader_stalls import measure_leader_stalls
 from tests.harness.releases import RELEASES, install_release
 
+from ..requirements import Requirement, format_requirement
 from ..site import START, SoakFailure, describe_failure
 from . import results
 from .calendar import plan_service_days
-from .results import Requirement
 from .scenario import EmbeddedScenario
 from .site import EmbeddedSite
 
@@ -30,10 +30,10 @@ def run_embedded_soak(directory: Path, day_count: int, release: str | None) -> l
         env = {"PYTHONPATH": str(installed), "PYTHONSAFEPATH": "1"}
     with EmbeddedSite(directory, env) as site:
         requirements = _age_service(EmbeddedScenario(site), day_count)
-    print("", *map(results.format_requirement, requirements), sep="\n", flush=True)
+    print("", *map(format_requirement, requirements), sep="\n", flush=True)
     stalls = measure_leader_stalls(directory / "stalls", _write_launcher(directory, env))
     requirements.append(results.judge_stalls(stalls))
-    print(results.format_requirement(requirements[-1]), end="\n\n")
+    print(format_requirement(requirements[-1]), end="\n\n")
     return [each.subject for each in requirements if each.is_met is False]
 
 

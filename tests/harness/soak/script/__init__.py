@@ -1,0 +1,1 @@
+"""Age a script that only opens, writes and closes. `scripts/soak --script` runs this package."""
