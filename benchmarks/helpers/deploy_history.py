@@ -46,12 +46,9 @@ from tests.harness.in_memory.replicator import InMemoryReplicator
 CLUSTER: Final = "heroctl"
 _NODE: Final = "node-1"
 _POLICY: Final = RetentionPolicy.from_config(Backup(continuous=Continuous()))
-_DEPLOYS_PER_DAY: Final = 10
-_INTERVAL_MS: Final = DAY_MS // _DEPLOYS_PER_DAY
 _MINUTE_MS: Final = 60_000
-_RETAINED_DEPLOYS: Final = _POLICY.days * _DEPLOYS_PER_DAY
-_REPLAYABLE_DEPLOYS: Final = _POLICY.changes_days * _DEPLOYS_PER_DAY + 1  # One is the base.
-_DEPLOYS_WITH_METRICS: Final = 7 * _DEPLOYS_PER_DAY
+_DAYS_WITH_METRICS: Final = 7
+_FULL_LINEAGES: Final = 50
 _SERIES: Final[tuple[tuple[str, dict[str, str]], ...]] = (
     ("heroctl_backup_exposure_seconds", {"dest": "s3-1"}),
     ("heroctl_disk_free_bytes", {"node": _NODE}),
@@ -74,11 +71,16 @@ class DeployHistory:
         deploys: The number of starts after the one that founded the cluster.
         is_legacy: Whether it ran 0.10.0, which shortens no lineage and deletes no change segment.
         segments: The number of change segments of each deploy. Each adds one row.
+        deploys_per_day: How often the service starts.
+        is_script: Whether each start only rewrites the same rows and closes. It then has no task,
+            metrics or daily snapshot. To save minutes, only its last backups name all ancestors.
     """
 
     deploys: int
     is_legacy: bool = False
     segments: int = 2
+    deploys_per_day: int = 10
+    is_script: bool = False
 
     @property
     def generations(self) -> range:
@@ -88,11 +90,17 @@ class DeployHistory:
     @property
     def retained(self) -> range:
         """The generations that still have a snapshot."""
-        return self.generations[-_RETAINED_DEPLOYS:]
+        return self.generations[-_POLICY.days * self.deploys_per_day :]
+
+    @property
+    def replayable(self) -> range:
+        """The generations in the recovery window, and the one that has its base snapshot."""
+        return self.generations[-_POLICY.changes_days * self.deploys_per_day - 1 :]
 
     def list_rows(self, generation: int) -> list[str]:
-        """Return the names of the settings that a generation has added."""
-        return [f"row/generation-{generation}/{number}" for number in range(self.segments)]
+        """Return the names of the settings that a generation has written."""
+        prefix = "row" if self.is_script else f"row/generation-{generation}"
+        return [f"{prefix}/{number}" for number in range(self.segments)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,12 +117,13 @@ def generate_objects(
     history: DeployHistory, key: BackupKey, spool: Path, now_ms: int
 ) -> Iterator[GeneratedObject]:
     """Yield the objects of a service whose last release has just stopped cleanly."""
-    # The last release ran for half of the interval, so nothing expires within the next hour.
-    founded_ms = now_ms - _INTERVAL_MS // 2 - history.deploys * _INTERVAL_MS
+    # The last release ran for half of the interval, so nothing expires in the other half.
+    interval_ms = DAY_MS // history.deploys_per_day
+    founded_ms = now_ms - interval_ms // 2 - history.deploys * interval_ms
     service = _SimulatedService(history, key, spool, founded_ms)
     for generation in history.generations:
-        started_ms = founded_ms + (generation - 1) * _INTERVAL_MS
-        stopped_ms = min(started_ms + _INTERVAL_MS, now_ms) - 10_000
+        started_ms = founded_ms + (generation - 1) * interval_ms
+        stopped_ms = min(started_ms + interval_ms, now_ms) - 10_000
         yield from service.run_generation(generation, started_ms, stopped_ms)
     yield service.build_final_sign()
 
@@ -145,7 +154,9 @@ class _SimulatedService:
         """Yield the objects of one generation that retention has not deleted since."""
         history = self._history
         has_snapshots = generation in history.retained
-        has_segments = history.is_legacy or generation in history.generations[-_REPLAYABLE_DEPLOYS:]
+        has_segments = history.is_legacy or generation in history.replayable
+        is_busy = has_snapshots and not history.is_script
+        per_day = history.deploys_per_day
         self._clock.set_time_ms(started_ms)
         self._begin_generation(generation)
         if generation > 1:
@@ -160,14 +171,14 @@ class _SimulatedService:
         for number, row in enumerate(history.list_rows(generation)):
             self._clock.advance(step_ms / 1000)
             self._catalogue.settings.put(row, number)
-            if has_snapshots:
+            if is_busy:
                 self._run_task()
-            if generation in history.generations[-_DEPLOYS_WITH_METRICS:]:
+            if is_busy and generation in history.generations[-_DAYS_WITH_METRICS * per_day :]:
                 self._record_metrics(step_ms)
             if has_segments:
                 yield self._build_segment(after)
             after = self._machine.revision
-            if has_snapshots and number == 0 and generation % _DEPLOYS_PER_DAY == 5:
+            if is_busy and number == 0 and generation % per_day == per_day // 2:
                 yield self._build_snapshot()  # This is the daily one.
         self._ends.append((self._timeline, after))
 
@@ -180,7 +191,8 @@ class _SimulatedService:
 
     def _begin_generation(self, generation: int) -> None:
         machine = self._machine
-        ancestors = self._lineage if self._history.is_legacy else self._lineage[-_RETAINED_DEPLOYS:]
+        history = self._history
+        ancestors = self._lineage if history.is_legacy else self._lineage[-len(history.retained) :]
         self._lineage = (*ancestors, (generation, secrets.token_hex(8)))
         if generation > 1:  # Loading all rows again, as a restore does, would take minutes in all.
             known = [(machine.revision, machine.time_ms)]
@@ -188,6 +200,13 @@ class _SimulatedService:
             machine._rows.epoch = generation
         machine.journal = None
         machine.ensure_journal()
+
+    def _list_stored_lineage(self) -> tuple[tuple[int, str], ...]:
+        history = self._history
+        is_recent = self._lineage[-1][0] in history.generations[-_FULL_LINEAGES:]
+        if is_recent or not history.is_script:
+            return self._lineage
+        return self._lineage[-_FULL_LINEAGES:]
 
     def _run_task(self) -> None:
         catalogue = self._catalogue
@@ -212,7 +231,7 @@ class _SimulatedService:
         status = self._replicator.status()
         header = replace(
             build_manifest_header(view, status, CLUSTER, _NODE, now_ms, stale=False),
-            lineage=self._lineage,
+            lineage=self._list_stored_lineage(),
             retention=_POLICY,
             replaces=tuple(sorted(self._ends[-_REPLACES_MAX:])),
         )
@@ -226,7 +245,7 @@ class _SimulatedService:
     def _build_segment(self, after: int) -> GeneratedObject:
         journal = self._machine.ensure_journal()
         segment = build_segment(capture_changes(self._replicator, journal, after))
-        head = replace(segment.head, lineage=self._lineage)
+        head = replace(segment.head, lineage=self._list_stored_lineage())
         # A real restore takes these versions from the snapshot.
         versions = dict.fromkeys(filter(is_extension, segment.fingerprints), 1)
         segment = replace(segment, head=head, versions=versions)

@@ -16,6 +16,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from heroctl_core.base.clock import rfc3339
 from tests.harness.servers.s3_server import S3Server
 
 LATENCY_S: Final = 0.04
@@ -36,7 +37,14 @@ class BucketRequest:
 
 
 class DistantBucket(ThreadingHTTPServer):
-    """The proxy, which clients reach through `server`. `requests` is in the order of responses."""
+    """The proxy, which clients reach through `server`.
+
+    Attributes:
+        requests: The answered requests, in the order of their responses.
+        latency_s: The delay of each request.
+        is_silent: Whether new requests are neither forwarded nor answered.
+        backdate_s: How much older MinIO should believe that an uploaded object is.
+    """
 
     request_queue_size = 128  # A connection that overflows the queue is retried after a second.
 
@@ -46,6 +54,9 @@ class DistantBucket(ThreadingHTTPServer):
         self.upstream_tls = upstream.client_tls()
         self.server = replace(upstream, endpoint_url=f"https://127.0.0.1:{self.server_port}")
         self.requests: list[BucketRequest] = []
+        self.latency_s = LATENCY_S
+        self.is_silent = False
+        self.backdate_s = 0.0
         directory = upstream.ca_file.parent
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(directory / "s3.crt", directory / "s3.key")
@@ -78,7 +89,13 @@ class _DelayingHandler(BaseHTTPRequestHandler):
     def forward_request(self) -> None:
         started_s = time.monotonic()
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        time.sleep(LATENCY_S)
+        if self.server.is_silent:
+            self.rfile.read()  # This returns when the client gives up.
+            return
+        time.sleep(self.server.latency_s)
+        if self.server.backdate_s:
+            modified_s = time.time() - self.server.backdate_s
+            self.headers["x-minio-source-mtime"] = rfc3339(int(modified_s * 1000))
         del self.headers["Expect"]
         self._upstream.request(self.command, self.path, body, dict(self.headers))
         response = self._upstream.getresponse()

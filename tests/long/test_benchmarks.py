@@ -64,6 +64,7 @@ RUNS: Final = {
     "requested": SmallRun(),
     "restore": SmallRun(f"--rounds 1 --baseline {BASELINE}"),
     "scheduler": SmallRun(),
+    "script": SmallRun("--large"),
     # The other parts of `sizes` have their own tests.
     "sizes": SmallRun("--only start --rows small --mb 1", "^(?!start)|ratio", "small_1_"),
     "slow_bucket": SmallRun(),
