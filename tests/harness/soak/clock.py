@@ -22,6 +22,7 @@ _SOURCE: Final = Path(__file__).with_name("clock.c")
 _FILE_BYTES: Final = 1 << 22
 _LIMIT, _OFFSET, _EPOCH, _STEP_COUNT, _STEPS = range(5)  # The fields of `struct state`.
 _TICK_NS: Final = 200_000_000  # A longer tick would look like a slow link.
+_NO_LIMIT_NS: Final = 1 << 62
 _WAKE_UP_S: Final = 0.008  # A wait notices within this real time that it has ended.
 _BUSY_MAX_S: Final = 1.0  # A thread that never rests must not stop the clock.
 _BUSY_BEFORE_STEP_MAX_S: Final = 30.0  # A step would make the work in progress time out.
@@ -98,17 +99,27 @@ class AgingClock:
             self._closed.wait(_WAKE_UP_S)
 
 
-class CautiousClock(AgingClock):
-    """A clock that skips ahead only while all threads rest at the same time.
+class RunningClock(AgingClock):
+    """A clock that runs in real time, and skips ahead only while all threads rest together.
 
     Threads that pass requests to each other rest in turn. `AgingClock` skips ahead meanwhile, which
-    would use up a budget of a few seconds for many requests.
+    would use up a budget of a few seconds. It also stands still, so that two events of a short run
+    could have the same monotonic time.
     """
 
-    def _wait_until_idle(self, timeout_s: float) -> None:
-        end_s = time.monotonic() + timeout_s
-        while not self._is_idle() and time.monotonic() < end_s:
-            self._closed.wait(_WAKE_UP_S)
+    def step(self, seconds: float) -> None:
+        """Jump ahead. No process may be using the clock."""
+        with self._lock:
+            now_ns = time.monotonic_ns() + self._state[_OFFSET]
+            self._state[_LIMIT] = min(now_ns, self._state[_LIMIT])
+            super().step(seconds)
+            self._state[_LIMIT] = _NO_LIMIT_NS
+
+    def _tick_until_closed(self) -> None:
+        while not self._closed.wait(_WAKE_UP_S):
+            with self._lock:
+                if self._is_idle():
+                    self._state[_OFFSET] += _TICK_NS
 
     def _is_idle(self) -> bool:
         """Check each thread twice, because work can pass to one that was already checked."""

@@ -19,7 +19,7 @@ from tests.harness.mishaps.bucket import PREFIX, OffsiteBucket
 from tests.harness.polling import DEADLINE_S
 from tests.harness.servers.minio_server import run_minio
 
-from ..clock import AgingClock, CautiousClock
+from ..clock import AgingClock, RunningClock
 from ..site import HEROCTL, SETTLE_S, START, SoakFailure
 from .kills import Kill
 from .process import RunFollower, RunOutcome
@@ -76,7 +76,7 @@ class ScriptSite:
     ) -> tuple[RunOutcome, str]:
         """Run the script with further arguments for `open`, and return its outcome and its log."""
         arguments = {"data_dir": str(self.disk), "key_file": str(self._key_file), **arguments}
-        # Without this process the clock stands still, so the script would never end.
+        # A script that waits for an operator must not outlive this process.
         command = ["setpriv", "--pdeathsig", "KILL", "--", sys.executable, "-P", str(_PROGRAM)]
         log_file = self._directory / f"{name}.log"
         end_s = self.clock.now_s() + SETTLE_S
@@ -147,7 +147,7 @@ def open_script_site(directory: Path, env: Mapping[str, str]) -> Iterator[Script
     (directory / "minio").mkdir(parents=True)
     with (
         run_minio(directory / "minio") as minio,
-        closing(CautiousClock(directory, START.timestamp())) as clock,
+        closing(RunningClock(directory, START.timestamp())) as clock,
     ):
         bucket = OffsiteBucket(minio, clock.now_s)
         with closing(bucket.gateway):
