@@ -50,6 +50,8 @@ class ClockGateway:
         self._now_s = now_s
         self._stored_s: dict[str, float] = {}
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), partial(_GatewayHandler, self))
+        # A connection that overflows the queue waits a real second, or many simulated ones.
+        self._server.socket.listen(128)
         self.endpoint = f"http://127.0.0.1:{self._server.server_port}"
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
 
