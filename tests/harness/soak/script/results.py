@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from ..bounds import GROWTH_MAX, TREND_SLACK
+from ..bounds import TREND_SLACK
 from ..requirements import Requirement
 from .kills import Phase
 from .observations import classify_warning
@@ -16,6 +16,9 @@ from .observations import classify_warning
 SNAPSHOT_INTERVAL_H: Final = 24
 # A snapshot expires up to a day before the next retention pass, and that run can be killed.
 _RETENTION_LAG_DAYS: Final = 2
+# A slow run can store a second segment, so a week's segments vary with the load. Something that is
+# never deleted grows by at least 60% in the second of two retention periods of eight days or more.
+_GROWTH_MAX: Final = 0.33
 
 Usage = Mapping[str, float]
 
@@ -91,7 +94,9 @@ def judge_growth(daily_usage: Sequence[Usage], retention_days: int) -> Requireme
     """Compare each quantity's peak in the first retention period with its peak afterwards."""
     subject = "objects in the bucket, and any kept disk"
     level_day = retention_days + _RETENTION_LAG_DAYS
-    required = f"after day {level_day}, each peak grows by at most {GROWTH_MAX:.0%} + {TREND_SLACK}"
+    required = (
+        f"after day {level_day}, each peak grows by at most {_GROWTH_MAX:.0%} + {TREND_SLACK}"
+    )
     if len(daily_usage) <= level_day:
         return Requirement(subject, required, "too few days", is_met=None)
     figures = []
@@ -99,7 +104,7 @@ def judge_growth(daily_usage: Sequence[Usage], retention_days: int) -> Requireme
     for name in dict.fromkeys(name for usage in daily_usage for name in usage):
         early = max(usage.get(name, 0) for usage in daily_usage[:level_day])
         late = max(usage.get(name, 0) for usage in daily_usage[level_day:])
-        has_grown = late > early * (1 + GROWTH_MAX) + TREND_SLACK
+        has_grown = late > early * (1 + _GROWTH_MAX) + TREND_SLACK
         figures.append(f"{name} {early:g} to {late:g}{' (GROWING)' if has_grown else ''}")
         is_growing |= has_grown
     is_conclusive = is_growing or len(daily_usage) >= 2 * retention_days
