@@ -10,7 +10,6 @@ due follows from the backup records, so a close with nothing due sends no reques
 from __future__ import annotations
 
 import logging
-import math
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -44,14 +43,14 @@ class Rounds:
 
     def __init__(self) -> None:
         self.wakeup = threading.Event()
-        self.completed_from_s = -math.inf  # The monotonic start of the last round that has ended.
+        self.begun = self.completed = 0
 
     @contextmanager
     def track(self) -> Iterator[None]:
         """Count the block as one round."""
-        began_s = time.monotonic()
+        self.begun += 1
         yield
-        self.completed_from_s = began_s
+        self.completed = self.begun
 
 
 class DueWork:
@@ -115,9 +114,9 @@ class DueWork:
 
 def _wait_for_new_rounds(threads: Sequence[Rounds]) -> None:
     """Wake the threads, and wait until each has completed a round that began after this call."""
-    called_s = time.monotonic()
+    begun = {rounds: rounds.begun for rounds in threads}
     for rounds in threads:
         rounds.wakeup.set()
     # This polls, because a signal handler may interrupt it, which could leave a lock acquired.
-    while any(each.completed_from_s < called_s for each in threads) and limit_wait(_POLL_S):
+    while any(each.completed <= begun[each] for each in threads) and limit_wait(_POLL_S):
         time.sleep(_POLL_S)

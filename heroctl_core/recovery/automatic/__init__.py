@@ -141,13 +141,13 @@ them from slowing later starts:
   the same name, or if the restored snapshot does not list the timelines before its own
   (`replaces`). Every other kind of restore also reads all.
 - The conflict check, repair and retention read every generation. After a final sign, they therefore
-  wait until the node has opened. They are cancelled one second after the node begins to close, so
-  that they do not delay its last upload.
+  wait until the node has opened. They are cancelled when the node begins to close, so that they do
+  not delay its last upload. A sole node then runs a quicker pass (`backup/runs/due_work.py`).
 - A standalone node keeps only its last 20 ancestors in its lineage, and any that still has a
   snapshot. It keeps all if a destination is an empty directory or cannot be listed, even a
   write-only one (`recovery/planning/ancestors.py`). No restore keeps more than the newest 9,999.
-- The claims of past deploys are never deleted. From generation 1,000 on, routine checks list only
-  the recent ones (`recovery/source/claims.py`, `list_recent_claims`).
+- Retention deletes a sole node's claims when their snapshots expire. From generation 1,000 on,
+  routine checks list only the recent ones (`recovery/source/claims.py`, `list_recent_claims`).
 
 A node may start again with the disk of an earlier deploy, and write to a timeline that a starting
 node no longer reads. That still raises the alert `timeline_conflict`, because a successor that
