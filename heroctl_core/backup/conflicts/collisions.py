@@ -14,10 +14,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from typing import Final
 
+from ...base.cancellation import cancellation_scope
 from ...base.clock import Clock, rfc3339
 from ...catalogue.reads import call_between_entries, wait_until_current
 from ...catalogue.records.active_leader import is_active_leader
@@ -31,7 +33,7 @@ from ...catalogue.records.collisions import (
 )
 from ...catalogue.records.declarations import CHANGES
 from ...crypto.keys import BackupKey
-from ...errors import HeroctlError, StorageError
+from ...errors import HeroctlError, Interrupted, StorageError
 from ...raft.interface import Replicator
 from ...snapshot.change_segment import ChangeSegment
 from ..inventory.authentication import (
@@ -51,6 +53,7 @@ from .collision_rules import OwnHistory, list_current_segments, list_unknown_sna
 
 CHECK_INTERVAL_S: Final = 3600.0
 _CALL_TIMEOUT_S: Final = 10.0
+_CLOSING_TIMEOUT_S: Final = 2.0
 # The highest revision that fits in a segment's name. A name built from it sorts after all of a
 # cluster's segments, so a listing can stop there.
 _LAST_REVISION: Final = 10**12 - 1
@@ -99,13 +102,21 @@ class CollisionCheck:
         if (collision := self.verdict) is not None:
             raise collision.build_error()
 
-    def check_before_run(self, run: Run) -> None:
+    def check_before_run(self, run: Run, is_closing: Callable[[], bool] = lambda: False) -> None:
         """Check the destinations that respond, and raise StorageError if there is a collision.
 
-        A run with `--accept-older` is exempt, because the operator uses it to end a collision.
+        A run with `--accept-older` is exempt, because the operator uses it to end a collision. A
+        closing node waits only briefly, or one dead destination would cost it every snapshot.
         """
+        until_s = self._clock.monotonic_s() + _CLOSING_TIMEOUT_S
+
+        def raise_if_late() -> None:
+            if is_closing() and self._clock.monotonic_s() >= until_s:
+                raise Interrupted("this node is closing")
+
         if not run.accepts_older:
-            self._check_responding(self._locations)
+            with suppress(Interrupted), cancellation_scope(raise_if_late):
+                self._check_responding(self._locations)
             self.raise_if_found()
 
     def check_before_upload(self, destination: str, *, is_retry: bool) -> None:

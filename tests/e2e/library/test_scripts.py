@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from heroctl_core import ControlPlane, SnapshotHooks, TypedExtension, generate_key_file, restore
+from heroctl_core.backup.conflicts import collisions
 from heroctl_core.backup.conflicts.timeline_survey import TimelineSurveyor
 from heroctl_core.backup.continuous import sender, service
 from heroctl_core.backup.naming.names import parse_archive_name
@@ -21,6 +22,7 @@ from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs import due_work
 from heroctl_core.backup.runs.run import Runner
 from heroctl_core.backup.runs.scheduler import RunPlanner
+from heroctl_core.backup.storage.parallel import call_in_parallel
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.node import runner
@@ -173,7 +175,30 @@ def test_hanging_destination_gets_no_time_for_due_work(script, monkeypatch, capl
     finally:
         may_continue.set()
     assert not script.is_closing  # The due work has not begun.
+    assert "its last writes are not confirmed at" in caplog.text
     assert "before its due snapshot is stored" in caplog.text
+
+
+def test_script_that_only_reads_logs_no_warning(script, caplog):
+    script.run()
+    for days_later in (0, 0, 1, 0):
+        script.open(days_later).close()
+    assert list_warnings(caplog) == []
+
+
+def test_silent_destination_does_not_hold_up_the_snapshot_of_a_closing_node(script, monkeypatch):
+    may_continue = threading.Event()
+
+    def check_hanging_destination(_check, _names):
+        call_in_parallel({"dead": lambda: may_continue.wait(2 * DEADLINE_S)})
+
+    monkeypatch.setattr(collisions.CollisionCheck, "_check_responding", check_hanging_destination)
+    monkeypatch.setattr(collisions, "_CLOSING_TIMEOUT_S", 0)
+    try:
+        script.run()
+    finally:
+        may_continue.set()
+    assert script.list_objects()
 
 
 AT_EXIT = """
