@@ -104,6 +104,8 @@ def record_retention(machine: Machine) -> Recording:
     old = set(machine.disk.rglob("*.tar.gz"))
     with record(machine.disk, machine.env) as recorder, machine.serve_recorded(recorder) as client:
         wait_until_ready(client)
+        # If the overdue scheduled run came second, it would block the prune.
+        wait(lambda: len(set(machine.disk.rglob("*.tar.gz")) - old) >= 2)
         recorder.run([*HEROCTL, "backup", "run"])
         recorder.run([*HEROCTL, "snapshot", "prune", "--yes"])
     deleted = {path for path in old if not path.exists()}
