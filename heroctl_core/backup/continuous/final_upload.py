@@ -104,14 +104,18 @@ class FinalUpload:
 
     def warn_if_behind(self) -> None:
         """Warn about writes that are not stored. This is for a sole node without `recover`."""
-        # The caller reports an engine that does not respond.
-        with suppress(HeroctlError), limit_waits_until(time.monotonic() + _LAST_ROUND_S):
-            if behind := self._list_behind(self._replicator.machine.revision):
-                log.warning(
-                    "this node is closing, but its last writes are not confirmed at %s; it uploads "
-                    "them at its next start, so keep its data directory",
-                    ", ".join(behind),
-                )
+        try:
+            with limit_waits_until(time.monotonic() + _LAST_ROUND_S):
+                behind = self._list_behind(self._replicator.machine.revision)
+        except (HeroctlError, TimeoutError) as error:
+            log.warning("this node is closing, and its last writes may not be stored: %s", error)
+            return
+        if behind:
+            log.warning(
+                "this node is closing, but its last writes are not confirmed at %s; it uploads "
+                "them at its next start, so keep its data directory",
+                ", ".join(behind),
+            )
 
     def _wait_for_last_write(self, gate: WriteGate) -> None:
         while gate.has_pending_writes and limit_wait(_POLL_S):

@@ -16,7 +16,7 @@ import pytest
 from heroctl_core import ControlPlane, SnapshotHooks, TypedExtension, generate_key_file, restore
 from heroctl_core.backup.conflicts import collisions
 from heroctl_core.backup.conflicts.timeline_survey import TimelineSurveyor
-from heroctl_core.backup.continuous import sender, service
+from heroctl_core.backup.continuous import final_upload, sender, service
 from heroctl_core.backup.naming.names import parse_archive_name
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs import due_work
@@ -25,6 +25,7 @@ from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.backup.storage.parallel import call_in_parallel
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.crypto.keys import load_key_file
+from heroctl_core.errors import NotApplied
 from heroctl_core.node import runner
 from heroctl_core.node.restores import confirmation
 from heroctl_core.recovery.automatic.sign_of_life import open_sign
@@ -88,6 +89,7 @@ def script(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(runner, "_THREADS_END_S", DEADLINE_S)
     monkeypatch.setattr(due_work, "_READ_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(service, "_CLOSE_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(final_upload, "_LAST_ROUND_S", DEADLINE_S)
     monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.05)
     return Script(tmp_path, monkeypatch)
 
@@ -177,6 +179,21 @@ def test_hanging_destination_gets_no_time_for_due_work(script, monkeypatch, capl
     assert not script.is_closing  # The due work has not begun.
     assert "its last writes are not confirmed at" in caplog.text
     assert "before its due snapshot is stored" in caplog.text
+
+
+def test_write_that_arrives_during_the_due_work_is_reported(script, monkeypatch, caplog):
+    script.run()
+    with script.open(0) as cp:
+        monkeypatch.setattr(due_work.DueWork, "finish", lambda _: cp.settings.put("late", 1))
+    [warning] = list_warnings(caplog)
+    assert "its last writes are not confirmed at" in warning
+
+
+def test_writes_that_cannot_be_checked_are_reported(script, monkeypatch, caplog):
+    busy = NotApplied("the engine did not respond")
+    monkeypatch.setattr(final_upload.FinalUpload, "_list_behind", Mock(side_effect=busy))
+    script.run()
+    assert "its last writes may not be stored: the engine did not respond" in caplog.text
 
 
 def test_script_that_only_reads_logs_no_warning(script, caplog):
