@@ -243,7 +243,7 @@ def _warn_about_missing_directories(config: Config) -> None:
         if storage.path is not None and not os.path.isdir(storage.path):  # noqa: PTH112
             output.warn(
                 f"{storage.name}: directory {storage.path} does not exist or is inaccessible; "
-                "mount its disk, or create the directory on every node"
+                "mount its disk, or, if the directory is new, create it on every node"
             )
 
 

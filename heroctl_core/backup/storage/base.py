@@ -137,3 +137,11 @@ class BackupStorage(Protocol):
 
     def delete(self, name: str) -> None:
         """Delete an object. Deleting one that does not exist succeeds."""
+
+
+def advise_creation(noun: str) -> str:
+    """Return the advice for a missing directory or bucket, with the danger of following it."""
+    return (
+        f"create the {noun} only if it never had backups, because an empty node that finds none "
+        "can start a new, empty cluster"
+    )

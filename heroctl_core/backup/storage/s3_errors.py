@@ -26,6 +26,7 @@ from ...errors import (
     StorageUnavailable,
 )
 from ...released_messages import FULL_HINT, FULL_MESSAGE
+from .base import advise_creation
 
 # S3 rejects signatures that are 15 minutes off. This leaves room for a slow upload.
 SKEW_S: Final = 840
@@ -186,7 +187,7 @@ def classify_error_response(
         text = f"{prefix}: this machine's clock is {abs(response.skew_s):.0f} s {side} the server's"
         return S3Failure(StorageDenied(text, hint="set the clock: timedatectl set-ntp true"))
     if response.code == "NoSuchBucket":
-        hint = "create the bucket, or correct this destination's bucket setting"
+        hint = f"correct this destination's bucket setting; {advise_creation('bucket')}"
         error = StorageDenied(f"{prefix}: there is no such bucket", hint=hint)
         return S3Failure(error._with_fault("no_bucket"))
     if response.code in _CREDENTIAL_ERRORS:

@@ -237,7 +237,7 @@ def test_rehearsal_without_a_destination_stays_a_rehearsal(site: OperatedSite) -
 S3_FAULTS = {
     "permission": (Fault(403, "AccessDenied"), "allow s3:PutObject"),
     "key": (Fault(403, "InvalidAccessKeyId"), "access key"),
-    "bucket": (Fault(404, "NoSuchBucket"), "create the bucket"),
+    "bucket": (Fault(404, "NoSuchBucket"), "create the bucket only if it never had backups"),
     "clock": (Fault(403, "RequestTimeTooSkewed", clock_ahead_s=HOUR_S), "set the clock"),
     "quota": (Fault(403, "QuotaExceeded"), "free up space"),
     "lock": (Fault(403, "ObjectLocked"), "check the bucket's lock settings"),

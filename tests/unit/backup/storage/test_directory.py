@@ -35,7 +35,10 @@ def test_missing_directory_is_unavailable_rather_than_empty(tmp_path: Path, sour
             StorageUnavailable, match=r"usb: directory .*backups does not exist"
         ) as caught:
             call()
-        assert caught.value.hint == "mount its disk, or create the directory"
+        assert caught.value.hint == (
+            "mount its disk, or correct the path; create the directory only if it never had "
+            "backups, because an empty node that finds none can start a new, empty cluster"
+        )
     assert not (tmp_path / "mnt").exists()
 
 
