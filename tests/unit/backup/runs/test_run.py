@@ -162,6 +162,26 @@ def test_new_leader_abandons_and_retries_the_old_run(node: BackedUp) -> None:
     )
 
 
+@pytest.mark.parametrize(("attempt", "levels"), [(1, {"INFO"}), (2, {"INFO", "ERROR"})])
+def test_only_a_repeated_interruption_is_logged_as_an_error(node, caplog, attempt, levels):
+    caplog.set_level("INFO", logger="heroctl.backup")
+    done = node.planner.run_due()
+    node.backups.put_run(replace(done, state=RunState.RUNNING, archive=None), done)
+    if attempt == 2:
+        node.backups.put_run(replace(done, state=RunState.RUNNING, archive=None, attempt=2))
+    node.planner.run_due()
+    assert {each.levelname for each in caplog.records if "abandoned" in each.message} == levels
+
+
+def test_run_that_the_next_leader_has_abandoned_ends_without_a_warning(node, caplog):
+    caplog.set_level("INFO", logger="heroctl.backup")
+    done = node.planner.run_due()
+    node.backups.put_run(replace(done, state=RunState.ABANDONED), done)
+    node.planner._runner.finish(done)
+    [record] = [each for each in caplog.records if "could not record the end" in each.message]
+    assert record.levelname == "INFO"
+
+
 def test_undecryptable_secret_fails_backups_until_replaced(node: BackedUp) -> None:
     """After that, its former version is left out and the run records this."""
     node.node.secrets.put("db", b"first")
