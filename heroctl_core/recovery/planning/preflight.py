@@ -9,6 +9,7 @@ from ...base.formatting import format_count, shell_quote
 from ...raft.network.handshake import extends_lineage
 from ...state.extensions import PREFIX, is_application_table
 from ..facts import ArchiveFacts, ProbedPeer, RestoreOptions, RestoreRefusal, TargetFacts
+from .ancestors import may_be_forgotten
 from .copies import derive_copy_id, is_copy
 
 # These are keyed by RestoreOptions.has_unit.
@@ -337,6 +338,7 @@ def find_warnings(archive: ArchiveFacts, target_facts: TargetFacts) -> list[str]
         )
     is_descendant = extends_lineage(archive.lineage, target_facts.lineage)
     is_ancestor = extends_lineage(target_facts.lineage, archive.lineage)
+    is_ancestor = is_ancestor or may_be_forgotten(archive.lineage, target_facts.lineage)
     is_same_cluster = target_facts.cluster_id == archive.header.cluster_id
     if is_same_cluster and not (target_facts.is_empty or is_descendant or is_ancestor):
         warnings.append(

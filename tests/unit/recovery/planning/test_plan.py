@@ -308,3 +308,20 @@ def test_copy_with_the_id_of_its_source_gets_its_own_at_the_next_restore() -> No
     assert restore_plan.cluster_id == plan(present=EMPTY_STAGING).cluster_id
     assert restore_plan.parent == EMPTY and restore_plan.refusals == ()
     assert "moved away" in restore_plan.nodes["node-2"]
+
+
+@pytest.mark.parametrize(
+    ("saved", "has_warning"),
+    [
+        pytest.param([1, 2, 3, 4], False, id="forgotten"),
+        pytest.param([1, 2, (3, "f" * 16), 4], True, id="after a rival"),
+        pytest.param([3, 45], True, id="too recent to be forgotten"),
+    ],
+)
+def test_forgotten_generation_is_not_called_foreign(saved, has_warning):
+    def build(links):
+        return tuple(each if isinstance(each, tuple) else (each, f"{each:016x}") for each in links)
+
+    present = replace(PRESENT, lineage=build([3, *range(20, 45), *range(46, 50)]))
+    warnings = plan(replace(ARCHIVE, header=replace(HEAD, lineage=build(saved))), present).warnings
+    assert any("not in this data directory's history" in text for text in warnings) is has_warning
