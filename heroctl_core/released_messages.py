@@ -44,6 +44,7 @@ RECOVER_HINT: Final = (
 )
 ENDS_WITH_BEFORE_OPTION: Final = re.compile(r"(?::|with) --before \d+$")  # A restore's hint.
 NO_RECOVERY_POINT: Final = ("unknown", "none")  # The text begins so if there is no figure.
+UNREADABLE_RECOVERY_POINT: Final = f"unknown: {UNREADABLE_BACKUPS}"
 OLD_KEY_NAME: Final = "backup key"  # The plan of a restore calls the cluster key this.
 TOKEN_EXPIRED: Final = "the token has expired"  # noqa: S105 - a decision has no field for this
 ALERT_SEPARATOR: Final = ": "  # Separates a problem from its cause, and advice from commands.

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from heroctl_core.base.formatting import format_age, format_count
-from heroctl_core.released_messages import UNREADABLE_BACKUPS
+from heroctl_core.released_messages import UNREADABLE_BACKUPS, UNREADABLE_RECOVERY_POINT
+from heroctl_core.responses.backups import RecoveryPointJson
 from heroctl_core.responses.cluster import (
     ActiveAlertJson,
     MemberJson,
@@ -92,14 +93,14 @@ def summarize_health(
         return HealthSummary(
             StatusBadge("warn", "Unconfirmed since the restore"), (SentencePart(text),)
         )
-    if "recovery_point" not in status:
+    if (point := _get_known_recovery_point(status)) is None:
         return _summarize_unknown_recovery_point(status)
     if is_restore_untested(status):
         return HealthSummary(
             StatusBadge("warn", "Not safe yet"),
             (*describe_data_loss(status), *_make_sentence_unless_empty(steps_left)),
         )
-    if status["recovery_point"]["seconds"] is None or status["recovery_point"].get("lowered"):
+    if point["seconds"] is None or point.get("lowered"):
         return HealthSummary(StatusBadge("bad", "Not safe"), describe_data_loss(status))
     safe = (*describe_data_loss(status), *_describe_restore_duration(recovery_s))
     if warnings := filter_alerts(status, "warning"):
@@ -114,6 +115,11 @@ def summarize_health(
             StatusBadge("warn", f"Safe, with {format_count(len(notices), 'warning')}"), safe
         )
     return HealthSummary(StatusBadge("ok", "Healthy"), safe)
+
+
+def _get_known_recovery_point(status: StatusJson) -> RecoveryPointJson | None:
+    point = status.get("recovery_point")
+    return None if point is None or point.get("text") == UNREADABLE_RECOVERY_POINT else point
 
 
 def _summarize_unknown_recovery_point(status: StatusJson) -> HealthSummary:
@@ -154,7 +160,7 @@ def spell_out_number(number: int) -> str:
 
 def describe_data_loss(status: StatusJson) -> Sentence:
     """Describe the data that a site loss would cost, using the recovery point in the status."""
-    point = status.get("recovery_point")
+    point = _get_known_recovery_point(status)
     if point is None:
         return ()
     scenario = "the whole site were lost" if point["offsite"] else "every node were lost"

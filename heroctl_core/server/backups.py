@@ -105,12 +105,11 @@ def build_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
     status = node.status()
     damage = list_damage(node.backups)
     lag = status.outlook
-    point = status.recovery_point
     return {
         **overview,
         "next_run": schedule.to_json()["next_at"][0] if schedule.enabled else None,
         "keys": [*node.doctor.keys()],
-        "recovery_point": None if point is None else point.to_json(),
+        "recovery_point": status._serialize_recovery_point(),
         "damage": {
             name: [*map(_serialize_damage, damage[name].findings)]
             for name in overview["destinations"]

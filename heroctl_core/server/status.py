@@ -20,7 +20,8 @@ from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.members import serialize_members
 from ..catalogue.reads import may_list_any, may_see_table
 from ..raft.interface import Member, Mode, RaftStatus
-from ..responses.backups import LagJson
+from ..released_messages import UNREADABLE_RECOVERY_POINT
+from ..responses.backups import LagJson, RecoveryPointJson
 from ..responses.cluster import OptionalStatusJson, SizesJson, StatusJson, TlsJson
 from ..state.permissions import RESOURCES
 from ..values.alerts import Alert
@@ -192,11 +193,24 @@ class Status:
     def _find_member(self, member_id: str | None) -> Member | None:
         return next((m for m in self.raft.members if m.member_id == member_id), None)
 
+    def _serialize_recovery_point(self) -> RecoveryPointJson | None:
+        """Return the recovery point, or None if the node has no basis for one.
+
+        While the backups cannot be read, it has no seconds but keeps its keys, so that a monitoring
+        script reports the outage instead of crashing.
+        """
+        if self.recovery_point is not None:
+            return self.recovery_point.to_json()
+        if self._metric_point is None:
+            return None
+        unknown = RecoveryPoint(None, self._metric_point.is_offsite)
+        return {**unknown.to_json(), "text": UNREADABLE_RECOVERY_POINT}
+
     def _serialize_recovery_status(self) -> OptionalStatusJson:
         """Return the recovery point and last restore test, as far as they are known."""
         known: OptionalStatusJson = {}
-        if self.recovery_point is not None:
-            known["recovery_point"] = self.recovery_point.to_json()
+        if (point := self._serialize_recovery_point()) is not None:
+            known["recovery_point"] = point
         if self.tested_ms is not None:
             known["restore_tested_at"] = rfc3339(self.tested_ms) if self.tested_ms else None
         return known

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from ...base.clock import rfc3339
 from ...catalogue.records.backup_records import Archive, UploadedChanges
 from ...catalogue.records.copy_states import ConfirmedArchive, JudgedArchive
-from ...released_messages import UNREADABLE_BACKUPS
+from ...released_messages import UNREADABLE_BACKUPS, UNREADABLE_RECOVERY_POINT
 from .recovery_point import UNKNOWN_TEXT, RecoveryPoint, compute_snapshot_recovery_point
 
 if TYPE_CHECKING:
@@ -123,7 +123,7 @@ class LagSummary:
         """A one-line summary of the recovery point."""
         if not self.is_known:
             has_unreadable = any(lag.destination in self._unreadable for lag in self.exposures)
-            return f"unknown: {UNREADABLE_BACKUPS}" if has_unreadable else UNKNOWN_TEXT
+            return UNREADABLE_RECOVERY_POINT if has_unreadable else UNKNOWN_TEXT
         best = self.best
         if best is None or not best.sent_revision:
             if best is not None and best.is_lowered:
