@@ -21,8 +21,8 @@ from ...backup.naming.timelines import (
     group_timelines,
     has_snapshot_before_target,
 )
-from ...base.clock import rfc3339
-from ...base.formatting import shell_quote
+from ...base.clock import DAY_MS, rfc3339
+from ...base.formatting import format_count, shell_quote
 from ...crypto.keys import BackupKey, list_key_ids
 from ...errors import HeroctlError, NoKey, RecoveryError, StorageError, WrongKey
 from ...snapshot.archive import outline
@@ -135,6 +135,25 @@ class RecoveryRun:
         if is_exact:
             for error in unlisted.values():
                 self._reporter.warn(f"{error}; the target was reached without that destination")
+
+    def warn_if_changes_may_have_expired(self, replay: Replay, now_ms: int) -> None:
+        """Warn if the latest state is a snapshot that is old enough to have outlived its changes.
+
+        A lifecycle rule keeps deleting change segments after the cluster is lost. Without any
+        segment there is no gap, so only a running cluster can tell that some are missing.
+        """
+        if replay.applied or self.possible_loss or self._request.snapshot_only:
+            return
+        if self._running is not None and self._should_reach_running_cluster(self._running):
+            return
+        policy = replay.header.retention
+        days = policy.changes_days if policy else 0
+        if days and self._query.is_latest and replay.header.created_ms < now_ms - days * DAY_MS:
+            self._reporter.warn(
+                "no change segment follows this snapshot, which is older than the "
+                f"{format_count(days, 'day')} for which segments are kept; if a lifecycle rule or "
+                f"a script has deleted them, writes after {_describe_state(replay)} are missing"
+            )
 
     def _is_target_reached(self, replay: Replay, *, is_continuous: bool) -> bool | None:
         """Return whether the result is provably the requested state, or None if that is unknown."""
