@@ -14,7 +14,14 @@ from heroctl_core import Client
 from heroctl_core.base.formatting import format_count, format_size, shell_quote
 from heroctl_core.catalogue.records.backup_results import iter_status_warnings
 from heroctl_core.client.typed_api import TypedApi
-from heroctl_core.errors import PartialCopy, StorageDenied, StorageError, Unreachable, UsageError
+from heroctl_core.errors import (
+    PartialCopy,
+    RecoveryError,
+    StorageDenied,
+    StorageError,
+    Unreachable,
+    UsageError,
+)
 from heroctl_core.released_messages import strip_location
 
 from ..cluster import connection, local
@@ -117,7 +124,8 @@ def _list_without_node(config: Config, dest: str) -> ArchiveListJson:
     "prune",
     help="Apply the retention policy to stored backups. Without --yes, only show what would be "
     "deleted and why. A full destination can be pruned although its last upload failed, if its "
-    "newest verified backup still downloads intact.",
+    "newest verified backup still downloads intact. With --yes, exits with code 9 if a safety "
+    "check has kept expired snapshots and nothing was deleted at any destination.",
 )
 @dest_option
 @click.option(
@@ -162,7 +170,19 @@ def prune_backups(addr: str | None, dest: str, *, versions: bool, yes: bool) -> 
     if _should_advise(plans) or any(result["warning"] for result in results.values()):
         unchanged = [name for name, result in results.items() if _has_kept_all(result)]
         _advise_freeing_space({name: plans[name] for name in unchanged})
-    return _report_deletion_warnings(results) or code
+    refusal_code = RecoveryError.exit_code if _was_refused(plans, results) else 0
+    return _report_deletion_warnings(results) or code or refusal_code
+
+
+def _was_refused(
+    plans: Mapping[str, RetentionPlanJson], results: Mapping[str, DeletionJson]
+) -> bool:
+    """Check whether a safety check has kept expired snapshots, and nothing else was deleted.
+
+    After any deletion, a script must reach the backup that the prune was to make room for.
+    """
+    is_blocked = any(plan["blocked"] and plan["archives"] for plan in plans.values())
+    return is_blocked and all(map(_has_kept_all, results.values()))
 
 
 def _count_deletions(plan: RetentionPlanJson) -> int:

@@ -5,7 +5,7 @@ Permissions are checked here. The names of the `backup` resource are destination
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -24,6 +24,7 @@ from ..catalogue.access_control.authorization import (
 from ..catalogue.reads import check_type
 from ..catalogue.records.backup_records import (
     LOCAL_PREFIX,
+    Archive,
     Pruned,
     RestoreTest,
     Run,
@@ -32,7 +33,7 @@ from ..catalogue.records.backup_records import (
 )
 from ..catalogue.records.backup_store import Backups
 from ..catalogue.records.copy_states import find_good_locations
-from ..catalogue.records.declarations import DELETING
+from ..catalogue.records.declarations import DELETING, EARLY_DELETIONS
 from ..errors import (
     CommandRejected,
     HeroctlError,
@@ -42,7 +43,7 @@ from ..errors import (
     StorageError,
 )
 from ..raft.interface import Replicator
-from .health.protection import read_confirmed_archives
+from .health.protection import mark_unknown_copies, read_confirmed_archives
 from .health.safety import read_judged_archives
 from .inventory.destination_contents import (
     CopyRedundancy,
@@ -122,6 +123,8 @@ class BackupOverview:
     places: Mapping[str, DestinationTraits] = field(
         default_factory=dict
     )  # The configured destinations.
+    # When each node last deleted a local snapshot that retention would still keep.
+    _deleted_early_ms: Mapping[str, int] = field(default_factory=dict, repr=False)
 
     @property
     def lacks(self) -> tuple[str, ...]:
@@ -144,6 +147,9 @@ class BackupOverview:
                     "warning": pruned.warning,
                 }
                 for place, pruned in self.retention.items()
+            },
+            "deleted_early": {
+                location: rfc3339(time_ms) for location, time_ms in self._deleted_early_ms.items()
             },
             "destinations": {
                 name: _serialize_destination(place) for name, place in self.places.items()
@@ -413,17 +419,30 @@ class StoredBackups(Service):
         self._backups._require_complete_state()
         members = self._replicator.status().members
         places = list_active_locations(self._destinations, (member.name for member in members))
-        archives = filter_copies(read_confirmed_archives(self._backups), places)
+        archives = list(filter_copies(read_confirmed_archives(self._backups), places))
+        pruned = {name: last for name, last in self._backups.pruned().items() if name in places}
+        snapshots = mark_unknown_copies(
+            merge_rewrapped_records(archives), self._destinations, pruned
+        )
         return BackupOverview(
-            [
-                evaluate_3_2_1_rule(snapshot, self._destinations)
-                for snapshot in merge_rewrapped_records(archives)
-            ],
+            [evaluate_3_2_1_rule(snapshot, self._destinations) for snapshot in snapshots],
             next(iter(self._backups.runs()), None),
             next(iter(self._backups.restore_tests()), None),
-            {name: last for name, last in self._backups.pruned().items() if name in places},
+            pruned,
             self._destinations,
+            self._read_early_deletions(archives, places),
         )
+
+    def _read_early_deletions(
+        self, archives: Iterable[Archive], locations: Container[str]
+    ) -> dict[str, int]:
+        """Return when each member last deleted a snapshot early, unless that one has expired."""
+        retained = {archive.name for archive in archives}
+        return {
+            location: deletion.time_ms
+            for location, deletion in EARLY_DELETIONS.read_all(self._backups).items()
+            if location in locations and deletion.snapshot in retained
+        }
 
     def _find_newest_verified_snapshot(self) -> str | None:
         good = filter(find_good_locations, read_judged_archives(self._backups))

@@ -176,6 +176,7 @@ class BackupOverviewJson(TypedDict):
     last_run: LastRunJson | None
     last_test: LastTestJson | None
     retention: dict[str, PrunedJson]
+    deleted_early: NotRequired[Newer[dict[str, Time]]]  # By "local@NODE".
     destinations: NotRequired[Newer[dict[str, DestinationJson]]]
     snapshots: list[RedundancyJson]
 

@@ -261,3 +261,41 @@ def test_move_while_backups_are_disabled_is_finished(site: SimulatedSite) -> Non
     assert machine.run("backup status -o json").json["recovery_point"]["seconds"] is None
     configure(machine, far="second")
     assert_healthy(machine)
+
+
+def test_destination_that_is_down_since_a_recovery_has_no_missing_copies(site):
+    start_cluster(site, near="first", far="second").kill()
+    site.down.add("second")
+    machine = site.add_machine()
+    source = f"s3://first --s3-role --key-file {site.kit}"
+    machine.require(f"recover {source} {machine.address_option} {YES}")
+    machine.start()
+    let_time_pass(SETTLE_S)
+    machine.require("cluster resume --others-destroyed")
+    let_time_pass(SETTLE_S)
+    oldest = machine.run("backup status -o json").json["snapshots"][-1]
+    assert (oldest["generation"], oldest["copies"]["far"]) == (1, "unverified")
+
+
+@pytest.mark.parametrize(
+    ("days", "is_deleted", "has_warning"), [(20, True, True), (20, False, False), (1, True, False)]
+)
+def test_recovery_warns_if_the_last_changes_may_have_expired(site, days, is_deleted, has_warning):
+    start_cluster(site, far="first").kill()
+    skip_time(days * 86_400)
+    for name in list_segments(site, "first") if is_deleted else ():
+        site.storages["first", CHANGES].delete(name)
+    machine = site.add_machine()
+    source = f"s3://first --s3-role --key-file {site.kit}"
+    result = machine.require(f"recover {source} {machine.address_option} {YES}")
+    assert ("no change segment follows this snapshot" in result.stderr) is has_warning
+
+
+def test_running_cluster_shows_that_an_old_snapshot_has_no_later_changes(site):
+    machine = site.create_cluster({"far": "first"})
+    let_time_pass(SETTLE_S)
+    machine.require("backup run")
+    site.refuses_upload = lambda _: True
+    skip_time(20 * 86_400)
+    result = machine.require(f"snapshot export --latest {site.directory}/state")
+    assert "no change segment follows" not in result.stderr

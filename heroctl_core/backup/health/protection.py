@@ -7,16 +7,17 @@ instead, because an unreadable copy may be intact, and an outage must delete or 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from ...catalogue.records.backup_records import Copy, CopyState
+from ...catalogue.records.backup_records import Copy, CopyState, Pruned
 from ...catalogue.records.backup_store import Backups
 from ...catalogue.records.copy_states import ConfirmedArchive
 from ...catalogue.records.failed_checks import FailedCheck, find_failed_checks, remove_mark
 from ...config.model import Storage
 from .lag import LagSummary, compute_recovery_point
 from .recovery_point import RecoveryPoint
+from .restore_test_history import is_write_only
 from .safety import BackupEvidence, Safety, derive_safety, read_evidence
 
 
@@ -60,6 +61,26 @@ def read_confirmed_archives(backups: Backups) -> list[ConfirmedArchive]:
     """Return the recorded snapshots as every report shows them, newest first."""
     evidence = read_evidence(backups, generation=0)  # Any generation will do.
     return confirm_archives(evidence, find_failed_checks(evidence.archives))
+
+
+def mark_unknown_copies(
+    archives: Sequence[ConfirmedArchive], destinations: Iterable[str], pruned: Mapping[str, Pruned]
+) -> list[ConfirmedArchive]:
+    """Give the snapshots from before a restore an unverified copy at each unlisted destination.
+
+    A restored cluster learns of those snapshots only from listings. If a destination is write-only
+    or has been down since, the lack of a record does not show that it has no copy.
+    """
+    found = {name for archive in archives if archive.run is None for name in archive.copies}
+    # Retention begins with a listing, and ends with a warning if that is denied unexpectedly.
+    listed = {name for name, result in pruned.items() if result.warning is None}
+    listed -= {name for name in listed if is_write_only(name, archives)}
+    unlisted = [name for name in destinations if name not in found | listed]
+    unknown = dict.fromkeys(unlisted, Copy(CopyState.UNVERIFIED, 0))
+    return [
+        archive if archive.run else replace(archive, copies={**archive.copies, **unknown})
+        for archive in archives
+    ]
 
 
 def derive_protection(

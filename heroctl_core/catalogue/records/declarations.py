@@ -137,6 +137,7 @@ FLUSH: Final = Record("flush", types.FlushRequest)
 CHANGES: Final = RecordFamily("changes/", UploadedChanges)
 RETENTION: Final = RecordFamily("retention/", Pruned)
 POLICY_AGE: Final = RecordFamily("policy/", types.PolicyAge)  # All nodes share "local@".
+EARLY_DELETIONS: Final = RecordFamily("early/", types.EarlyDeletion)  # By "local@NODE".
 DAMAGE: Final = RecordFamily("damage/", Damage, parse_damage)
 COLLISIONS: Final = RecordFamily("trouble/", types.CollisionRecord)
 PASS_PROGRESS: Final = RecordFamily("verified/", types.PassProgress)

@@ -115,6 +115,14 @@ class PassProgress:
 
 
 @dataclass(frozen=True, slots=True)
+class EarlyDeletion:
+    """The last snapshot that a node deleted from its own directory to free space, and when."""
+
+    snapshot: str
+    time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class PolicyAge:
     """For how long, as of `time_ms`, one retention `policy` has applied to verified snapshots.
 

@@ -5,9 +5,13 @@ from dataclasses import replace
 import pytest
 
 from heroctl_core.backup.health.lag import UNREADABLE_BACKUPS, DestinationLag, LagSummary
-from heroctl_core.backup.health.protection import confirm_archives, derive_protection
+from heroctl_core.backup.health.protection import (
+    confirm_archives,
+    derive_protection,
+    mark_unknown_copies,
+)
 from heroctl_core.backup.health.safety import BackupEvidence
-from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
+from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState, Pruned
 from heroctl_core.catalogue.records.damage import Damage, DamageFinding
 from heroctl_core.catalogue.records.failed_checks import find_failed_checks
 from heroctl_core.config.model import Storage
@@ -58,3 +62,29 @@ def test_damage_at_the_readable_destination_lowers_the_recovery_point(offsite, i
     evidence = BackupEvidence(1, ARCHIVES, {"far": BAD_SNAPSHOT})
     point = derive(evidence, offsite, is_continuous=is_continuous).recovery_point
     assert (point.seconds, point.is_lowered) == (90, True)
+
+
+@pytest.mark.parametrize(
+    ("newest_copy", "pruned", "is_unknown"),
+    [
+        pytest.param(GOOD, Pruned(1, 0), False, id="listed"),
+        pytest.param(replace(GOOD, verified_ms=None), Pruned(1, 0), True, id="write-only"),
+        pytest.param(GOOD, Pruned(1, 0, "nothing was deleted: denied"), True, id="no listing"),
+        pytest.param(Copy(CopyState.PENDING, 1), None, True, id="down"),
+    ],
+)
+def test_earlier_copy_is_missing_only_after_a_listing(newest_copy, pruned, is_unknown):
+    archives = [
+        replace(ARCHIVES[0], run="2", copies={"near": GOOD, "far": newest_copy}),
+        replace(ARCHIVES[0], run="1", copies={"near": GOOD}),
+        replace(ARCHIVES[1], copies={"near": GOOD}),
+    ]
+    marked = mark_unknown_copies(archives, ["near", "far"], {"far": pruned} if pruned else {})
+    assert marked[:2] == archives[:2]
+    states = {name: copy.state for name, copy in marked[2].copies.items()}
+    assert states == ({"near": "ok", "far": "unverified"} if is_unknown else {"near": "ok"})
+
+
+def test_one_found_copy_proves_that_the_destination_was_listed():
+    archives = [ARCHIVES[1], replace(ARCHIVES[1], copies={"near": GOOD})]
+    assert mark_unknown_copies(archives, ["near", "far"], {}) == archives

@@ -9,6 +9,7 @@ from heroctl_core.backup.pruning.local_room import CopyHolder, LocalRoom
 from heroctl_core.backup.storage import free_space
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.catalogue.records.backup_records import CopyState
+from heroctl_core.catalogue.records.declarations import EARLY_DELETIONS
 from heroctl_core.errors import (
     HeroctlError,
     Interrupted,
@@ -79,12 +80,38 @@ def test_oldest_copies_go_until_there_is_room_but_never_the_newest(shop, capacit
     assert shop.make_room() == [*range(kept)]
     assert shop.list_recorded() == set(shop.names[:kept])
     assert names_at(shop.far) == set(shop.names)
+    recorded = [each.snapshot for each in EARLY_DELETIONS.read_all(shop.backups).values()]
+    assert recorded == shop.names[kept : kept + 1]
 
 
 def test_room_is_made_before_a_large_disk_is_nearly_full(shop):
     shop.total_bytes = 2000 * MIB
     shop.margin_bytes = 200 * MIB
     assert shop.make_room() == [0, 1, 2]
+
+
+def test_snapshots_stay_if_other_files_have_nearly_filled_a_large_disk(shop):
+    shop.total_bytes = 2000 * MIB
+    shop.margin_bytes = 180 * MIB
+    assert len(shop.make_room()) == 5
+    assert EARLY_DELETIONS.read_all(shop.backups) == {}
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "deletable_mib", "is_justified"),
+    [
+        pytest.param(360, 1, True, id="no room for its own work"),
+        pytest.param(900, 50, False, id="the alert would stay"),
+        pytest.param(900, 150, True, id="the alert would end"),
+        pytest.param(1100, 150, False, id="no alert, and too little to gain"),
+        pytest.param(1100, 250, True, id="the margin would be restored"),
+    ],
+)
+def test_deletion_needs_a_purpose(monkeypatch, tmp_path, free_mib, deletable_mib, is_justified):
+    disk = SimpleNamespace(free=free_mib * MIB, total=10_000 * MIB)
+    monkeypatch.setattr(free_space, "disk_usage", lambda _: disk)
+    found = free_space.is_deletion_justified(tmp_path, 100 * MIB, deletable_mib * MIB)
+    assert found is is_justified
 
 
 def test_last_intact_copy_stays(shop):
@@ -156,6 +183,7 @@ def test_records_follow_once_the_cluster_accepts_writes(shop):
     shop.replicator.go_normal()
     shop.room.record_deletions()
     assert shop.list_recorded() == set(shop.names[:3])
+    assert EARLY_DELETIONS["local@n1"].read(shop.backups).snapshot in shop.names[3:]
 
 
 def test_records_follow_although_the_node_first_replays_its_log(shop):

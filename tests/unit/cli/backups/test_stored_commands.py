@@ -22,6 +22,7 @@ from heroctl_cli.backups import stored_commands
 from heroctl_cli.main import heroctl
 from heroctl_cli.terminal import output
 from heroctl_cli.terminal.output import CliSettings
+from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.backup.naming.names import (
     build_archive_name,
     build_segment_name,
@@ -40,7 +41,9 @@ from heroctl_core.catalogue.records.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.records.declarations import HOLD, RESTORE_TESTS
+from heroctl_core.catalogue.records.backup_store import change_damage
+from heroctl_core.catalogue.records.declarations import EARLY_DELETIONS, HOLD, RESTORE_TESTS
+from heroctl_core.catalogue.records.record_types import EarlyDeletion
 from heroctl_core.client import retry
 from heroctl_core.config.model import Backup
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable, Unreachable
@@ -70,7 +73,7 @@ def names(served: ServedNode, tmp_path: Path) -> list[str]:
         archive = build_archive_record(found)
         copies = {"far": Copy(CopyState.OK, now_ms), "local@memory": Copy(CopyState.OK, now_ms)}
         node.far.put(archive.name, path, build_metadata(found))
-        record = replace(archive, copies=copies)
+        record = replace(archive, copies=copies, run=f"run-{days}")
         node.backups.change_archive(archive.name, lambda _, record=record: record)
         made.append(archive.name)
     run = Run(now_ms, now_ms, "memory", "m1", state=RunState.DONE, archive=made[0])
@@ -538,3 +541,50 @@ def test_list_of_an_unreachable_cluster_does_not_show_the_local_backups(
     monkeypatch.setenv("HEROCTL_CONFIG", str(config))
     done = cli("snapshot", "list", "--addr", f"unix:{tmp_path}/absent")
     assert done.code == Unreachable.exit_code
+
+
+def fail_last_run(served):
+    now_ms = served.node.replicator.time_ms() + 1
+    served.node.backups.put_run(Run(now_ms, now_ms, "memory", "m1", state=RunState.FAILED))
+
+
+@pytest.mark.parametrize("output_format", ["table", "json"])
+def test_blocked_prune_exits_9(cli, served, names, output_format):
+    fail_last_run(served)
+    assert cli("snapshot", "prune", "-o", output_format).code == 0
+    done = cli("snapshot", "prune", "--yes", "-o", output_format)
+    assert done.code == 9 and "has no verified backup from the last run" in done.err
+    assert list_far_objects(served) == names
+    assert cli("snapshot", "prune", "--yes", "--versions").code == 0
+
+
+def test_prune_with_nothing_expired_succeeds_after_a_failed_run(cli, served, names):
+    assert cli("snapshot", "prune", "--yes").code == 0
+    fail_last_run(served)
+    assert cli("snapshot", "prune", "--yes").code == 0
+
+
+def test_deletion_at_one_destination_outweighs_a_refusal_at_another():
+    plans = {"far": {"blocked": "no verified backup", "archives": [{"delete": False}]}}
+    nothing = {"deleted": []}
+    assert stored_commands._was_refused(plans, {"far": nothing, "near": nothing})
+    for result in ({"deleted": ["old"]}, {"deleted": [], "changes": {"deleted": 1}}):
+        assert not stored_commands._was_refused(plans, {"far": nothing, "near": result})
+
+
+def test_status_reports_an_early_deletion_until_that_snapshot_expires(cli, served, names):
+    EARLY_DELETIONS["local@memory"].write(served.node.backups, EarlyDeletion(names[-1], DAY_MS))
+    EARLY_DELETIONS["local@removed"].write(served.node.backups, EarlyDeletion(names[0], 0))
+    assert "local@memory was short of space" in cli("backup", "status").err
+    report = json.loads(cli("backup", "status", "-o", "json").out)
+    assert report["deleted_early"] == {"local@memory": "1970-01-02T00:00:00Z"}
+    served.node.backups.change_archive(names[-1], lambda _: None)
+    assert "short of space" not in cli("backup", "status").err
+
+
+def test_list_shows_a_damaged_copy_as_failed(cli, served, names):
+    archive = served.node.backups.archives()[0]
+    finding = build_finding(archive.name, 0, "verification", is_missing=False)
+    change_damage(served.node.backups, "far", lambda damage: damage.add([finding]))
+    [newest, *_] = json.loads(cli("snapshot", "list", "-o", "json").out)
+    assert newest["copies"]["far"] == "failed"
