@@ -203,8 +203,11 @@ def main(arguments: list[str] | None = None) -> None:
     """Run the command line and exit the process with its exit code."""
     streams.prepare_standard_streams()
     arguments = sys.argv[1:] if arguments is None else arguments
-    needs_cleanup = _find_command_name(arguments) in _CLEANUP_COMMANDS
-    with signals.clean_up_on_sigterm() if needs_cleanup else nullcontext():
+    name = _find_command_name(arguments)
+    with (
+        signals.clean_up_on_sigterm() if name in _CLEANUP_COMMANDS else nullcontext(),
+        signals.ignore_unhandled_sighup() if name == "server" else nullcontext(),
+    ):
         code = run(arguments)
     gc.freeze()  # Otherwise Python's shutdown would scan and free every module's objects.
     sys.exit(code)

@@ -57,6 +57,24 @@ def _die_of_sigterm(*_: object) -> None:
     os._exit(128 + signal.SIGTERM)  # Process 1 of a container survives an unhandled signal.
 
 
+@contextmanager
+def ignore_unhandled_sighup() -> Iterator[None]:
+    """Ignore SIGHUP until the block installs a handler, and again from its end until the exit.
+
+    A request to reload must not kill a process that is importing its modules or exiting. The block
+    must install its handler before it reads the configuration, or a request could be lost, and
+    before it starts a process, which would inherit the ignored signal.
+    """
+    if sys.platform == "win32":
+        yield
+        return
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # Python removes handlers while it exits.
+
+
 def create_signal_queue(*signals: signal.Signals) -> SimpleQueue[int]:
     """Install handlers for `signals` and return a queue that receives their numbers.
 

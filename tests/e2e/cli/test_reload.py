@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,11 +15,32 @@ import pytest
 from heroctl_cli.cluster.local_cluster import LocalNode
 from heroctl_core.crypto.pki import CA_CERTIFICATE, issue_certificate
 from heroctl_core.errors import Busy, CommandRejected, NoKey
-from tests.harness.cli.subprocesses import heroctl
+from tests.harness.cli.subprocesses import heroctl, make_environment
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
 
 DEADLINE_S = 120.0
+# This server gets SIGHUP before it has read its configuration, again before it is ready, and a
+# third time after Python has removed its signal handlers. SIGTERM follows the second one.
+SIGNALED_SERVER = """
+import signal, sys
+from heroctl_cli.main import main
+
+class LateSignal:
+    def __del__(self, send=signal.raise_signal, number=signal.SIGHUP):
+        send(number)
+
+def send_signals(event, arguments):
+    if event == "import" and arguments[0] in ("heroctl_core.control_plane", LATE_IMPORT):
+        signal.raise_signal(signal.SIGHUP)
+        if arguments[0] == LATE_IMPORT:
+            signal.raise_signal(signal.SIGTERM)
+
+LATE_IMPORT = "heroctl_core.orchestration"
+sys.late_signal = LateSignal()
+sys.addaudithook(send_signals)
+main()
+"""
 
 
 @pytest.fixture
@@ -109,6 +131,19 @@ def test_reload_applies_valid_changes_and_reports_the_rest(node: LocalNode) -> N
     assert {json.loads(line)["level"] for line in result} <= {"info", "warning"}
     with node.client() as client:
         assert client.get("/livez").body == {"status": "ok"}
+
+
+def test_sighup_during_start_and_exit_is_neither_fatal_nor_lost(tmp_path: Path) -> None:
+    with ForkedCluster(tmp_path / "lone", size=1) as cluster:
+        arguments = ["server", "--bootstrap", "--config", str(cluster.nodes["node-1"].config_file)]
+        done = subprocess.run(
+            [sys.executable, "-c", SIGNALED_SERVER, *arguments],
+            env=make_environment(),
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+        )
+    assert (done.returncode, done.stderr.count("was reloaded")) == (0, 1), done.stderr
 
 
 def test_new_backup_key_takes_effect_after_restart(tmp_path: Path) -> None:
