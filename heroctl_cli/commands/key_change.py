@@ -75,7 +75,8 @@ def _load_changeable_config() -> Config:
     if config.secrets.key_file is not None:
         raise UsageError(
             "this node has a separate secrets.key_file, so its keys are changed manually",
-            hint='see "With a separate secrets key" in docs/how-to/keys.md',
+            hint='see "With a separate secrets key" in docs/how-to/keys.md; if a key file was '
+            "overwritten, copy it back from your vault or another node",
         )
     return config
 

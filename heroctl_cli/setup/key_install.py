@@ -7,6 +7,7 @@ cluster grants no locks until it is confirmed, so there the operator must run th
 from __future__ import annotations
 
 import os
+import secrets
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -16,13 +17,22 @@ from typing import TYPE_CHECKING, Final
 
 from heroctl_core import limits
 from heroctl_core.base.files import AtomicFile, has_systemd_unit, wrap_os_errors
+from heroctl_core.base.hidden_values import HiddenBytes
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.model import DEFAULT_CONFIG_FILE, Config
-from heroctl_core.crypto.keys import BackupKey, format_key_file, list_key_ids, load_key_file
+from heroctl_core.crypto.keys import (
+    KIT_BYTES,
+    BackupKey,
+    format_key_file,
+    list_key_ids,
+    load_key_file,
+    parse_key,
+)
 from heroctl_core.errors import (
     Busy,
     FileFault,
     NodeFault,
+    NoKey,
     NotApplied,
     NotFound,
     Unreachable,
@@ -65,12 +75,13 @@ def install_key(config: Config, kit: BackupKey) -> bool:
     check_members_can_read(format_key_file(kit))
     path = config.backup.encryption_key_file[0]
     has_content = path.exists() and path.stat().st_size > 0
-    installed = list_key_ids([load_key_file(path)]) if has_content else []
+    is_invalid = has_content and _has_invalid_content(path)
+    installed = list_key_ids([load_key_file(path)]) if has_content and not is_invalid else []
     _check_no_key_is_lost(config, installed, list_key_ids([kit]))
     # A service cannot read the file, and learns from its replacement that the key was checked.
     is_monitored = _is_service() and os.access(path.resolve().parent, os.W_OK)
     if is_monitored or installed != list_key_ids([kit]):
-        _replace_key_file(path.resolve(), kit)
+        _replace_key_file(path.resolve(), kit, keep_old=is_invalid)
     if kit.key_id in installed[1:]:
         output.warn(f"the newer key {installed[0]} was removed, which cancels the key change here")
     warn_about_missing_keys(config, [kit])
@@ -139,7 +150,20 @@ def _check_no_key_is_lost(config: Config, installed: list[str], kit: list[str]) 
         raise WrongKey(f"key {kit[0]} is retired: nothing was changed", hint=hint)
 
 
-def _replace_key_file(path: Path, kit: BackupKey) -> None:
+def _has_invalid_content(path: Path) -> bool:
+    """Check whether `path` is a readable file that is not a valid key file."""
+    if not (path.is_file() and os.access(path, os.R_OK)):
+        return False
+    with wrap_os_errors(path), path.open("rb") as file:
+        content = HiddenBytes(file.read(KIT_BYTES + 1))
+    try:
+        parse_key(content, str(path))
+    except NoKey:
+        return True
+    return len(content) > KIT_BYTES
+
+
+def _replace_key_file(path: Path, kit: BackupKey, *, keep_old: bool) -> None:
     if path.exists() and os.statvfs(path).f_flag & os.ST_RDONLY:
         raise FileFault(
             f"{path} is mounted read-only: nothing was changed",
@@ -150,6 +174,12 @@ def _replace_key_file(path: Path, kit: BackupKey) -> None:
         file.write(format_key_file(kit))
         if path.exists() and os.geteuid() == 0:  # The node's user may be the one who reads it.
             os.fchown(file.fd, path.stat().st_uid, path.stat().st_gid)
+        if keep_old:  # A kit with one damaged line may hold the only copy of a key.
+            kept = path.rename(f"{path}.invalid-{secrets.token_hex(4)}")
+            output.warn(
+                f"{path} was not a valid key file, and is now {kept}: delete that file unless it "
+                "holds a key that you need"
+            )
 
 
 def _ask_node() -> tuple[StatusJson, KeyChangeJson] | None:

@@ -10,8 +10,8 @@ from heroctl_cli.commands.server import reload_config
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
 from heroctl_core.config.load import load
-from heroctl_core.crypto.keys import format_key_file, generate_key
-from heroctl_core.errors import WrongKey
+from heroctl_core.crypto.keys import KIT_BYTES, format_key_file, generate_key, generate_key_file
+from heroctl_core.errors import UsageError, WrongKey
 from heroctl_core.node.keys.files import KeyFileMonitor
 from tests.harness.polling import wait
 from tests.harness.sites.empty_site import find_loopback_addresses
@@ -36,7 +36,7 @@ def has_alert(plane: ControlPlane) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("content", [OTHER_KEY, b""], ids=["other key", "empty"])
+@pytest.mark.parametrize("content", [OTHER_KEY, b"", b"junk"], ids=["other key", "empty", "junk"])
 def test_running_node_reports_it_until_the_kit_is_installed(
     config: Path, content: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -63,6 +63,40 @@ def test_refused_start_names_the_way_out(config: Path, *, has_secret: bool) -> N
     assert "heroctl key install KIT" in str(refusal.value.hint)
     assert run(INSTALL) == 0
     ControlPlane.open(config).close()
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"{{ vault_cluster_key }}\n",
+        b" \n",
+        bytes(range(256)),
+        OTHER_KEY[:20],
+        OTHER_KEY + b"junk\n",
+        OTHER_KEY + b"\n" * KIT_BYTES,
+    ],
+    ids=["placeholder", "blank", "binary", "truncated", "key and junk", "large"],
+)
+def test_invalid_key_file_is_replaced_but_kept(
+    config: Path, content: bytes, capfd: pytest.CaptureFixture[str]
+) -> None:
+    key_file = Path("backup.key")
+    key_file.write_bytes(content)
+    generate_key_file("other.key")
+    assert run(["key", "install", "other.key"]) == WrongKey.exit_code
+    assert key_file.read_bytes() == content
+    assert run(INSTALL) == run(INSTALL) == run(["config", "check"]) == 0
+    (kept,) = Path().glob("backup.key.*")
+    assert kept.read_bytes() == content
+    assert kept.name in capfd.readouterr().err
+
+
+def test_install_says_how_to_repair_a_node_with_a_secrets_key(
+    config: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    config.write_text(config.read_text() + f"secrets: {{key_file: {config.parent}/secrets.key}}\n")
+    assert run(INSTALL) == UsageError.exit_code
+    assert "copy it back" in capfd.readouterr().err
 
 
 def test_cluster_without_secrets_can_give_up_its_key(config: Path) -> None:
