@@ -27,6 +27,7 @@ _REQUIRED_FIELDS: Final = frozenset({"actions", "name", "resource"})
 _ROW_ACTIONS: Final = frozenset({"*", "delete", "list", "read", "write"})
 _ACTIONS: Final = {  # The resource types whose actions differ from the default.
     "*": ACTIONS,
+    "ingress": _ROW_ACTIONS | {"status"},
     "job": _ROW_ACTIONS | {"status"},
     "node": _ROW_ACTIONS | {"run", "status"},
     "snapshot": frozenset({"*", "read", "restore", "save"}),

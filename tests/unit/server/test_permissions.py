@@ -66,6 +66,26 @@ def test_every_resource_and_action_is_documented() -> None:
     assert terms[1] >= ACTIONS - {"*"}
 
 
+def test_every_documented_or_checked_permission_can_be_allowed_and_denied(
+    served: ServedNode,
+) -> None:
+    rows = re.findall(r"^\| (`\w+`(?: `\w+`)*) \| .+ \| (.+) \|$", PAGE, re.MULTILINE)
+    documented = {
+        (action, resource)
+        for resources, actions in rows
+        for resource in re.findall(r"`(\w+)`", resources)
+        for action in re.findall(r"`(\w+)`(?! on a node)", actions)
+    }
+    source = "".join(path.read_text("utf-8") for path in ROOT.glob("heroctl_core/**/*.py"))
+    checked = re.findall(r'(?:\(|actor, )"(\w+)",\s+"(\w+)"[,)]', source)
+    pairs = {*documented, *checked, *PERMISSION_PATTERN.findall(API_PAGE)}
+    permissions = {pair for pair in pairs if pair[0] in ACTIONS and pair[1] in RESOURCES}
+    assert permissions > {("status", "ingress"), ("run", "node"), ("read", "snapshot")}
+    for action, resource in sorted(permissions):
+        rules = [Rule(resource, "*", (action,)), Rule(resource, "*", (action,), "deny")]
+        served.node.acl.put_policy("rights", rules)
+
+
 @pytest.mark.parametrize(("method", "path", "permission"), TABLE)
 def test_route_requires_exactly_the_documented_permission(
     served: ServedNode, token: str, method: str, path: str, permission: str
