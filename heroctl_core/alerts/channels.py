@@ -19,7 +19,7 @@ import ssl
 import time
 import urllib.parse
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from email.message import EmailMessage
@@ -29,7 +29,7 @@ from typing import Any, Final
 
 from ..base.addresses import is_loopback
 from ..base.formatting import describe_error
-from ..base.hidden_values import HiddenText, hide
+from ..base.hidden_values import HiddenBytes, HiddenText, hide
 from ..config.model import split_address
 from ..errors import ChannelError
 from .hidden_target import post_json
@@ -40,6 +40,9 @@ CHAT_BYTES_MAX: Final = 4_000  # By default, Rocket.Chat refuses more than 5,000
 # These statuses may concern only one message. A firewall that dislikes its text responds with 403.
 _REFUSAL_STATUSES: Final = frozenset({400, 403, 406, 413, 422, 451})
 _URL_WITH_CREDENTIALS: Final = re.compile(r"(https?://)([^/?#]*)@(.*)", re.DOTALL)
+# Slack explains an error with a code such as channel_is_archived. Any other body may quote the URL.
+_ERROR_CODE: Final = re.compile(r"[a-z]+(?:_[a-z]+)+")
+_ERROR_CODE_BYTES_MAX: Final = 64
 # Slack treats these characters as markup.
 _SLACK_ESCAPES: Final = (("&", "&amp;"), ("<", "&lt;"), (">", "&gt;"))
 _SEVEN_BIT: Final = default.clone(cte_type="7bit")  # A server may not support 8BITMIME (RFC 6152).
@@ -77,11 +80,12 @@ class Webhook:
         url = hide(self.url())
         if not url.startswith(("https://", "http://")):
             raise ChannelError("its url does not begin with https:// or http://")
-        url, authorization = _split_credentials(url)
-        status, retry_after = _send_http_post(url, content, headers | authorization)
+        bare_url, authorization = _split_credentials(url)
+        status, retry_after, code = _send_http_post(bare_url, content, headers | authorization)
         if not 200 <= status < 300:
             phrase = http.client.responses.get(status, "")
-            error = ChannelError(f"the response was {status} {phrase}")
+            reason = f": {code}" if code and code not in url else ""
+            error = ChannelError(f"the response was {status} {phrase}{reason}")
             error._is_refusal = status in _REFUSAL_STATUSES
             error.retry_after_s = min(int(retry_after), RETRY_AFTER_MAX_S)
             raise error
@@ -141,19 +145,29 @@ def build_signature_headers(
     }
 
 
-def _send_http_post(url: str, content: bytes, headers: Mapping[str, str]) -> tuple[int, str]:
-    """Send a POST request and return the response status and its Retry-After seconds.
+def _send_http_post(url: str, content: bytes, headers: Mapping[str, str]) -> tuple[int, str, str]:
+    """Send a POST request and return the response's status, Retry-After seconds and error code.
 
     The URL may be secret, so it appears neither in errors nor in their causes.
     """
     try:
         with post_json(url, content, headers, CHANNEL_TIMEOUT_S) as response:
             retry_after = response.headers.get("Retry-After", "")
-            return int(response.status), retry_after if re.fullmatch(
-                "[0-9]{1,9}", retry_after
-            ) else "0"
+            seconds = retry_after if re.fullmatch("[0-9]{1,9}", retry_after) else "0"
+            code = _read_error_code(response) if response.status >= 400 else ""
+            return int(response.status), seconds, code
     except (OSError, http.client.HTTPException, ValueError) as error:
         raise ChannelError(_describe_http_error(error)) from None
+
+
+def _read_error_code(response: http.client.HTTPResponse) -> str:
+    """Return the body if it is an error code, and otherwise an empty string."""
+    try:
+        body = HiddenBytes(response.read1(_ERROR_CODE_BYTES_MAX + 1))
+    except (OSError, http.client.HTTPException, ValueError):
+        return ""  # The status and Retry-After still apply.
+    code = HiddenText(body.decode(errors="replace").strip())
+    return code if len(body) <= _ERROR_CODE_BYTES_MAX and _ERROR_CODE.fullmatch(code) else ""
 
 
 def _describe_http_error(error: Exception) -> str:
@@ -200,18 +214,24 @@ class Mail:
             raise ChannelError(describe_error(error)) from None
         return _describe_rejected_recipients(refused) if refused else None
 
-    def _connect_to_smtp_server(self) -> smtplib.SMTP:
+    @contextmanager
+    def _connect_to_smtp_server(self) -> Iterator[smtplib.SMTP]:
         host, port = split_address(self.server)
         tls_context = self._create_tls_context()
+        server: smtplib.SMTP
         if port == TLS_PORT:
-            return smtplib.SMTP_SSL(host, port, timeout=CHANNEL_TIMEOUT_S, context=tls_context)
-        server = smtplib.SMTP(host, port, timeout=CHANNEL_TIMEOUT_S)
-        try:
-            self._start_tls(server, tls_context)
-        except BaseException:
-            server.close()
-            raise
-        return server
+            server = smtplib.SMTP_SSL(host, port, timeout=CHANNEL_TIMEOUT_S, context=tls_context)
+        else:
+            server = smtplib.SMTP(host, port, timeout=CHANNEL_TIMEOUT_S)
+        with closing(server):
+            if port != TLS_PORT:
+                self._start_tls(server, tls_context)
+            try:
+                yield server
+            finally:
+                # An error here must neither fail an accepted mail nor hide an earlier error.
+                with suppress(smtplib.SMTPException, OSError):
+                    server.quit()
 
     def _create_tls_context(self) -> ssl.SSLContext:
         """Return a context that verifies the server, unless it is local and gets no password.

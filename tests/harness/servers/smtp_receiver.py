@@ -23,6 +23,7 @@ class Mailbox(MailHandler):
         self.address = ""
         self.mails: list[Message] = []
         self.had_tls: list[bool] = []
+        self.quit_reply = "221 Bye"
 
     def handle_message(self, message: Message) -> None:
         self.mails.append(message)
@@ -31,6 +32,9 @@ class Mailbox(MailHandler):
         if b"lottery" in (envelope.original_content or b""):
             return "554 this looks like spam"
         return await super().handle_DATA(server, session, envelope)
+
+    async def handle_QUIT(self, server: SMTP, session: Session, envelope: Envelope) -> str:
+        return self.quit_reply
 
     async def handle_RCPT(
         self, server: SMTP, session: Session, envelope: Envelope, address: str, _: list[str]

@@ -21,6 +21,7 @@ class WebhookReceiver:
 
     url: str = ""
     status: int | None = 200
+    response_body: bytes = b""
     refuses: Callable[[bytes], bool] = lambda _: False
     refused: list[bytes] = field(default_factory=list)
     headers: list[dict[str, str]] = field(default_factory=list)
@@ -63,8 +64,9 @@ def run_webhook_receiver(
             self.send_response(receiver.status)
             for name, value in {"Location": "/elsewhere", **(response_headers or {})}.items():
                 self.send_header(name, value)
-            self.send_header("Content-Length", "0")
+            self.send_header("Content-Length", str(len(receiver.response_body)))
             self.end_headers()
+            self.wfile.write(receiver.response_body)
 
         def do_GET(self) -> None:
             """Refuse the request, as a bucket does with a wrong key."""

@@ -114,6 +114,36 @@ def test_only_a_success_status_counts_as_delivered(status: int) -> None:
     assert len(receiver.bodies) == 1
 
 
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        (b"channel_is_archived", ": channel_is_archived"),
+        (b"no_service\r\n", ": no_service"),
+        (b"Cannot POST /T000/s3cret", ""),
+        (b"no_hook_s3cret", ""),
+        (b"secret_path", ""),
+        (b"secret_password", ""),
+        (b"no_service\x1b[2J\xff", ""),
+        (b"long_" + b"a" * 1000, ""),
+    ],
+    ids=lambda value: repr(value[:20]),
+)
+def test_only_an_error_code_of_the_response_is_shown(body: bytes, reason: str) -> None:
+    with run_webhook_receiver(410) as receiver, pytest.raises(ChannelError) as caught:
+        receiver.response_body = body
+        url = receiver.url.replace("://", "://ops:secret_password@") + "/secret_path"
+        web(url, "slack").send(MESSAGE)
+    assert caught.value.message == f"the response was 410 Gone{reason}"
+
+
+def test_unreadable_response_body_does_not_hide_the_status() -> None:
+    headers = {"Transfer-Encoding": "chunked", "Retry-After": "30"}
+    with run_webhook_receiver(429, headers) as receiver, pytest.raises(ChannelError) as caught:
+        web(receiver.url, "slack").send(MESSAGE)
+    assert caught.value.message == "the response was 429 Too Many Requests"
+    assert caught.value.retry_after_s == 30
+
+
 def test_retry_after_header_is_parsed_and_capped() -> None:
     for header, seconds in (("30", 30), ("999999", 3_600), ("Wed, 23 Dec 2026 19:00:00 GMT", 0)):
         with (
@@ -335,6 +365,15 @@ def test_refused_recipient_is_reported_and_others_get_the_mail() -> None:
             "nobody@example.org: 550 no such user"
         )
         with pytest.raises(ChannelError, match=r"nobody@example\.org: 550"):
+            mail(box, "nobody@example.org").send(MESSAGE)
+    assert len(box.mails) == 1
+
+
+def test_error_at_quit_does_not_change_the_result() -> None:
+    with mailbox() as box:
+        box.quit_reply = "421 shutting down"
+        assert mail(box, "ops@example.org").send(MESSAGE) is None
+        with pytest.raises(ChannelError, match="550 no such user"):
             mail(box, "nobody@example.org").send(MESSAGE)
     assert len(box.mails) == 1
 
