@@ -21,7 +21,7 @@ from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from croniter import croniter
-from croniter.croniter import CroniterBadCronError, CroniterBadDateError
+from croniter.croniter import CroniterBadDateError
 
 from .. import limits
 
@@ -42,7 +42,8 @@ _WEEKDAYS: Final = (
     *("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"),
 )
 _RANDOM_FIELDS: Final = re.compile(r"\b[RH]\b", re.IGNORECASE)  # This does not match MAR or THU.
-_RANGE: Final = re.compile(r"([0-9a-z]+)-([0-9a-z]+)(?:/0*([1-9][0-9]*))?")
+# This matches FIRST-LAST, FIRST-LAST/STEP and FIRST/STEP.
+_RANGE: Final = re.compile(r"([0-9a-z]+)(?:-([0-9a-z]+)|(?=/))(?:/0*([1-9][0-9]*))?")
 _SAMPLED_DAYS: Final = 40  # enough to estimate the gaps between runs
 
 
@@ -63,7 +64,7 @@ def find_cron_error(line: str) -> str | None:
     for position, field in enumerate(fields):
         try:
             _build_croniter(" ".join(field if other == position else "*" for other in range(5)))
-        except CroniterBadCronError:
+        except ValueError:  # For a step of 0, croniter 6.2.2 does not raise its own subclass.
             problem = f'"{field}" is not a valid {_FIELDS[position]}'
             return f"is not a cron expression: {problem}; allowed: {_ALLOWED_FORMAT}"
     try:
@@ -237,17 +238,23 @@ def _matches_day_or_weekday(day: str, weekday: str) -> bool:
 
 
 def _expand_cron_range(position: int, part: str) -> str:
-    """Expand a range to a list of values, because croniter treats 3-3 as "every value"."""
+    """Expand a range to a list of values, because croniter treats 3-3 as "every value".
+
+    A start with a step is a range up to the highest value, so croniter 6.2.2 misreads hour 23/2.
+    """
     lowest, highest = croniter.RANGES[position]
     numbers = {**croniter.ALPHACONV[position], "l": highest}
     if not (match := _RANGE.fullmatch(part)):
         return part
+    ends = (match[1], match[2] or str(highest))
     try:
-        first, last = (int(end) if end.isdigit() else numbers[end] for end in match.group(1, 2))
+        first, last = (int(end) if end.isdigit() else numbers[end] for end in ends)
     except KeyError:
         return part
     if max(first, last) > (7 if position == _WEEKDAY else highest):
         return part
+    if match[2] is None and (first < lowest or match[1] == "l"):
+        return part  # croniter rejects such a start.
     # The range wraps around, as in 22-2.
     values = [*range(first, highest + 1), *range(lowest, last + 1)]
     if first <= last:

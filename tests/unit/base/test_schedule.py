@@ -128,6 +128,9 @@ def test_schedule_is_described_in_words(line: str, words: str) -> None:
         ("60 3 * * *", '"60" is not a valid minute'),
         ("0 3 * * mo", '"mo" is not a valid weekday'),
         ("0 3 0 * *", '"0" is not a valid day'),
+        ("0 3 0/2 * *", '"0/2" is not a valid day'),
+        ("0 3 L/2 * *", '"L/2" is not a valid day'),
+        ("0 23/0 * * *", '"23/0" is not a valid hour'),
         ("0 3 * * 5-9", '"5-9" is not a valid weekday'),
         ("0 3 * * * *", "has 6 fields"),
         ("@daily", "has 1 fields"),
@@ -155,6 +158,23 @@ def test_single_value_range_means_that_value(line: str, time: str) -> None:
     """In every field; croniter alone reads such a range as every value."""
     assert find_cron_error(line) is None
     assert after(line, "UTC", "2026-04-26T12:00", 1) == [time]
+
+
+@pytest.mark.parametrize(
+    ("line", "times"),
+    [
+        ("0 23/2 * * *", ["26.04. 23:00", "27.04. 23:00"]),
+        ("59/5 3 * * *", ["27.04. 03:59", "28.04. 03:59"]),
+        ("0 3 31/2 * *", ["31.05. 03:00", "31.07. 03:00"]),
+        ("0 3 1 DEC/3 *", ["01.12. 03:00", "01.12. 03:00"]),
+        ("0 3 * * sat/2", ["02.05. 03:00", "09.05. 03:00"]),
+        ("0 3 * * 7/3", ["29.04. 03:00", "02.05. 03:00"]),
+        ("0 1,20/3 * * *", ["26.04. 20:00", "26.04. 23:00"]),
+    ],
+)
+def test_start_with_a_step_ends_at_the_highest_value(line: str, times: list[str]) -> None:
+    """If the start is the highest value, croniter 6.2.2 alone steps through the whole field."""
+    assert after(line, "UTC", "2026-04-26T12:00", 2) == times
 
 
 def test_range_may_wrap_around() -> None:
