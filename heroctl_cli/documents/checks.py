@@ -105,8 +105,11 @@ def _find_rejected_steps_in_batch(
     try:
         problems = TypedApi(client).check(operations)["items"]
     except CommandRejected as error:
-        if error.reason != "too_large" or len(steps) < 2:
+        if error.reason != "too_large":
             raise
+        if len(steps) == 1:
+            yield steps[0], error
+            return
         half = len(steps) // 2  # This node's request size limit is below the default.
         yield from _find_rejected_steps_in_batch(
             client, steps[:half], planned_rows, is_whole_plan=False

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from dotenv.parser import Binding, parse_stream
+from dotenv.parser import Binding, Original, parse_stream
 
 from heroctl_core.base import variables
 from heroctl_core.base.text import describe_character, find_stray_character
@@ -20,7 +20,13 @@ from ..values.environment import format_mapping_option
 from .conversion import Conversion, MalformedInput
 
 _REFERENCE: Final = re.compile(r"\$[{(A-Za-z_]")
-_QUOTED_VALUE: Final = re.compile(r"[^=]*=[^\S\n]*(['\"])((?:\\.|(?!\1)[^\\])*)", re.DOTALL)
+# python-dotenv needs over 100 bytes of memory for each character after an opening quote.
+_QUOTED_CHARS_MAX: Final = 1_000_000
+_QUOTED_VALUE: Final = re.compile(
+    r"\s*+(?:export[^\S\n]+)?(?P<name>'[^']+'|[^=#\s]+)[^\S\n]*=[^\S\n]*(?P<quote>['\"])"
+    rf"(?P<text>(?:\\.|(?!(?P=quote))[^\\]){{0,{_QUOTED_CHARS_MAX + 1}}})",
+    re.DOTALL,
+)
 # In double quotes, python-dotenv decodes these escapes, but a shell and Node's dotenv do not.
 _DECODED_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\[abftv']")
 # In double quotes, a shell removes this backslash, but python-dotenv does not.
@@ -70,20 +76,39 @@ def _get_raw_value(binding: Binding) -> tuple[str, str]:
     """Return a value's quote and text. Single quotes keep backslashes, as they do in Compose."""
     if not (quoted := _QUOTED_VALUE.match(binding.original.string)):
         return "", binding.value or ""
-    return quoted[1], quoted[2].replace("\\'", "'") if quoted[1] == "'" else quoted[2]
+    quote, text = quoted.group("quote", "text")
+    return quote, text.replace("\\'", "'") if quote == "'" else text
 
 
 def _parse_bindings(text: str) -> Iterator[tuple[int, Binding]]:
     """Yield each statement with its line number. All line endings are read as line feeds."""
-    for binding in parse_stream(io.StringIO(text, newline=None)):
+    for binding in _parse_until_oversized_value(io.StringIO(text, newline=None).read()):
         if binding.key is not None or binding.error:
             source = binding.original.string
             blank_lines = source[: len(source) - len(source.lstrip())].count("\n")
             yield binding.original.line + blank_lines, binding
 
 
+def _parse_until_oversized_value(text: str) -> Iterator[Binding]:
+    """Yield the statements. A quoted value that is too long ends them, as an error with a key."""
+    bindings = parse_stream(io.StringIO(text))
+    position = int(text.startswith("\ufeff"))  # python-dotenv skips this character.
+    while position < len(text):
+        quoted = _QUOTED_VALUE.match(text, position)
+        if quoted and len(quoted["text"]) > _QUOTED_CHARS_MAX:
+            original = Original(quoted[0], text.count("\n", 0, position) + 1)
+            yield Binding(quoted["name"], None, original, error=True)
+            return
+        binding = next(bindings)
+        position += len(binding.original.string)
+        yield binding
+
+
 def _find_problem(binding: Binding) -> str | None:
     """Explain why a statement is invalid without quoting it, since it may be part of a secret."""
+    if binding.error and binding.key and variables.VARIABLE_NAME.fullmatch(binding.key):
+        size = f"more than {_QUOTED_CHARS_MAX} characters"
+        return f"has a quote that is never closed, or the value of {binding.key} has {size}"
     if binding.error and _QUOTED_VALUE.match(binding.original.string):
         return "has a quote that is never closed, or text after the closing quote"
     if binding.key is None or binding.value is None:

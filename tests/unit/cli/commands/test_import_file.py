@@ -321,6 +321,25 @@ def test_malformed_file_writes_nothing(
     assert served.node.revision == revision
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("opening", "closing", "message"),
+    [
+        ("", "", "stdin: secret BIG: the body has"),
+        ('"', "", "line 3 has a quote that is never closed, or the value of BIG has more than"),
+        ("'", "'", "line 3 has a quote that is never closed, or the value of BIG has more than"),
+    ],
+)
+def test_oversized_value_is_named(
+    cli: Any, served: ServedNode, opening: str, closing: str, message: str
+) -> None:
+    """python-dotenv must not see such a quoted value, for which it can need gigabytes."""
+    text = f'A="1\n"\nexport BIG={opening}{SECRET * 150_000}{closing}\n'
+    done = cli("import", "-", "--apply", stdin=text)
+    assert done.code == 2 and message in done.err and SECRET not in done.err
+    assert read_secrets(served) == {}
+
+
 @pytest.mark.parametrize("command", [("apply",), ("secret", "put"), ("setting", "put")])
 @pytest.mark.parametrize(
     ("text", "message"),
