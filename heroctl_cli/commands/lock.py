@@ -14,7 +14,7 @@ import click
 
 from heroctl_core import Client, Lock, limits
 from heroctl_core.base import portable
-from heroctl_core.errors import CommandRejected, NotApplied, OutcomeUnknown, UsageError
+from heroctl_core.errors import CommandRejected, LockLost, NotApplied, OutcomeUnknown, UsageError
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
@@ -133,7 +133,14 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
         if number in forwarded and (own_process_group or number != signal.SIGINT):
             send_signal_to_child(number)
 
-    return under_lock.supervise_command(child, lock, send_signal_to_child, wait_and_forward_signal)
+    code = under_lock.supervise_command(child, lock, send_signal_to_child, wait_and_forward_signal)
+    # While this process is suspended, it can neither renew the lock nor stop the command.
+    if not lock.is_held:
+        raise LockLost(
+            f"lock {lock.name} was lost, and the command ended with code {code}",
+            hint="check its work: another process may have held the lock at the same time",
+        )
+    return code
 
 
 @click.command("list", help="List locks with their holders and waiters.")

@@ -132,6 +132,23 @@ def test_command_is_terminated_then_killed_when_the_lock_is_lost(
         assert process.wait(30) == 16
 
 
+@pytest.mark.process
+def test_command_that_succeeds_after_the_lock_expired_is_not_a_success(
+    served: ServedNode, other: LockSession
+) -> None:
+    script = "trap 'exit 0' USR1; echo $$; while :; do sleep 0.1; done"
+    with start_lock_command("deploy", "--ttl", "5", "--", "sh", "-c", script) as process:
+        child = int(read_line(process))
+        process.send_signal(signal.SIGSTOP)
+        other.acquire("deploy")
+        os.kill(child, signal.SIGUSR1)
+        wait(lambda: not is_running(child))
+        process.send_signal(signal.SIGCONT)
+        _, err = process.communicate(timeout=30)
+    assert process.returncode == 16
+    assert "lock deploy was lost, and the command ended with code 0" in err
+
+
 def is_running(pid: int) -> bool:
     """Check /proc, because Python from conda-forge has no pidfd_open."""
     try:
