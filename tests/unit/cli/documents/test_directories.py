@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shutil
@@ -68,6 +69,31 @@ def test_symlink_loop_is_an_error(cli: Callable[..., Any], shop: Path) -> None:
     (shop / "deep/up").symlink_to("up")
     done = cli("apply", "-f", shop)
     assert done.code == 2 and f"{shop}/deep/up: symbolic link loop" in done.err
+
+
+@pytest.mark.parametrize("command", [("apply",), ("job", "put")])
+@pytest.mark.parametrize(("call", "name"), [("iterdir", "deep"), ("stat", "deep/cart.yaml")])
+def test_unreadable_subdirectory_is_an_error(
+    cli: Callable[..., Any],
+    served: ServedNode,
+    shop: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    command: tuple[str, ...],
+    call: str,
+    name: str,
+) -> None:
+    original = getattr(Path, call)
+
+    def deny(path: Path, **options: Any) -> Any:
+        if path == shop / name:
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return original(path, **options)
+
+    (shop / "new.yaml").write_text(JOB.format("new"))
+    monkeypatch.setattr(Path, call, deny)  # Root can read any directory, whatever its mode.
+    done = cli(*command, "-f", shop)
+    assert (done.code, done.err) == (2, f"error: {shop}/{name}: permission denied\n")
+    assert list_job_names(served) == ["cart", "web"]
 
 
 def truncate_file(path: Path) -> None:
