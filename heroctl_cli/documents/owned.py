@@ -20,7 +20,8 @@ from dataclasses import replace
 from functools import cache
 
 from heroctl_core import Client
-from heroctl_core.errors import UsageError
+from heroctl_core.base.formatting import format_count
+from heroctl_core.errors import RecoveryError, UsageError
 
 from ..cluster.rows import read_rows
 from .plan import PlanStep
@@ -78,4 +79,17 @@ def reject_unrelated_directory(record: SetRecord, steps: Sequence[PlanStep]) -> 
             "would be deleted",
             hint="use a separate set for each directory; if this is the right set, run apply "
             "without --yes and confirm",
+        )
+
+
+def check_pruning_was_not_blocked(
+    record: SetRecord, steps: Sequence[PlanStep], unread: Sequence[str]
+) -> None:
+    """Raise RecoveryError if only the skipped files in `unread` have prevented a deletion."""
+    kept = [s for s in steps if s.action == "keep" and s.expect == record.rows[s.kind, s.name]]
+    if kept:
+        raise RecoveryError(
+            f"the documents were applied, but {format_count(len(kept), 'resource')} could not be "
+            f"pruned, because documents may be missing from: {', '.join(unread)}",
+            hint="repair or remove those paths, then run apply again",
         )

@@ -151,13 +151,27 @@ def test_resource_in_a_skipped_file_is_not_pruned(
     spoil(shop / "deep/cart.yaml")
     (shop / "new.yaml").write_text(JOB.format("new"))
     done = cli("apply", "-f", shop, "--prune", "shop", "--yes")
-    assert (done.code, done.out) == (0, "created: 1 job\nunchanged: 1 job\n"), done.err
+    assert (done.code, done.out) == (9, "created: 1 job\nunchanged: 1 job\n"), done.err
+    assert "1 resource could not be pruned" in done.err
     assert f"2 files read, 1 skipped: {shop}/deep/{expected}" in done.err
     assert f"keep    job cart: it may be in {shop}/deep/cart" in done.err
     assert list_job_names(served) == ["cart", "new", "web"]
     shutil.rmtree(shop / "deep")
     done = cli("apply", "-f", shop, "--prune", "shop", "--yes")
     assert done.out == "deleted: 1 job\nunchanged: 2 jobs\n", done.err
+
+
+def test_skipped_file_is_no_failure_unless_it_prevents_a_deletion(
+    cli: Callable[..., Any], served: ServedNode, shop: Path
+) -> None:
+    apply = ("apply", "-f", shop, "--prune", "shop", "--yes")
+    (shop / "placeholder.yaml").touch()
+    assert cli(*apply).code == 0
+    (shop / "web.yaml").unlink()
+    assert cli(*apply, "--dry-run").code == 0
+    assert cli(*apply, "-o", "json").code == 9
+    served.node.jobs.put("web", {"changed": "manually"})
+    assert cli(*apply).code == 0
 
 
 def test_non_document_files_do_not_block_pruning(
