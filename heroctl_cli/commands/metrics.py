@@ -82,13 +82,16 @@ def _build_label_query(
     _: click.Context, __: click.Parameter, labels: tuple[str, ...]
 ) -> dict[str, str]:
     """Convert the values of -l to API query parameters."""
-    query = {}
+    query: dict[str, str] = {}
     for label in labels:
         key, equals, value = label.partition("=")
         if not equals or key.endswith("!"):
             raise UsageError(f"invalid label {label!r}; allowed: KEY=VALUE")
         value = value.removeprefix("=")  # Accept KEY==VALUE too, as kubectl does.
-        query[f"label.{key}"] = value
+        if query.setdefault(f"label.{key}", value) != value:
+            raise UsageError(
+                f"label {key!r} is given with two values", hint="run the command once for each"
+            )
     return query
 
 

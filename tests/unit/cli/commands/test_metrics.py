@@ -76,6 +76,8 @@ def test_metrics_are_deleted_by_name_and_labels(
         served.node.metrics.append("cpu", [(now_ms, 1.0)], labels={"node": node, "disk": "a b"})
     refused = cli("metrics", "delete", "cpu", "-l", "node=n1")
     assert refused.code == 2 and "--yes" in refused.err
+    both = cli("metrics", "delete", "cpu", "-l", "node=n2", "-l", "node=n3", "--yes")
+    assert both.code == 2 and "label 'node' is given with two values" in both.err
     labels = ("-l", "node=n1", "-l", "disk=a b")
     done = cli("metrics", "delete", "cpu", *labels, "--yes")
     assert (done.code, done.out) == (0, "metrics cpu node=n1 disk=a b: deleted\n"), done.err
