@@ -280,7 +280,9 @@ def write_kit(file: str, key: BackupKey, config: Config, ca_file: str | None = N
             hint="give the name of a new file, or redirect the output; run kubectl exec without -t",
         )
     else:
-        click.echo(kit.decode(), nl=False)
+        # `sys.stdout` tolerates a closed pipe, but a kit that was not delivered is an error.
+        with wrap_os_errors("<stdout>"), open(sys.stdout.fileno(), "wb", closefd=False) as pipe:
+            pipe.write(kit)
 
 
 def format_kit(key: BackupKey, config: Config, *, is_embedded: bool = False) -> bytes:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -68,6 +71,17 @@ def test_pipe_receives_only_the_kit(cli: Cli, key_file: Path) -> None:
     assert "next:" in done.err and "next:" not in done.out
     assert parse_key(cli("key", "kit", "-").out.encode(), "pipe") == OLD
     assert cli("key", "change", "-", "-o", "json").code == 2
+
+
+@pytest.mark.parametrize("command", ["kit", "change"])
+def test_kit_that_no_one_reads_is_an_error(key_file: Path, command: str) -> None:
+    open_node(key_file).close()
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as pipe:
+        words = [sys.executable, "-m", "heroctl_cli", "key", command, "-"]
+        done = subprocess.run(words, stdout=pipe, stderr=subprocess.PIPE, text=True, check=False)
+    assert (done.returncode, done.stderr) == (1, "error: <stdout>: broken pipe\n")
 
 
 def test_unknown_key_file_is_requested(
