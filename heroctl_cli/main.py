@@ -209,6 +209,8 @@ def main(arguments: list[str] | None = None) -> None:
         signals.ignore_unhandled_sighup() if name == "server" else nullcontext(),
     ):
         code = run(arguments)
+    if code:
+        streams.discard_unwritable_output()
     gc.freeze()  # Otherwise Python's shutdown would scan and free every module's objects.
     sys.exit(code)
 

@@ -58,6 +58,15 @@ def prepare_standard_streams() -> None:
     sys.stderr = _wrap_output_stream(sys.stderr)
 
 
+def discard_unwritable_output() -> None:
+    """Drop what stdout cannot write, or Python would print a traceback and exit with 120."""
+    try:
+        if sys.stdout is not None:
+            sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), _STDOUT)
+
+
 def stdout_has_reader() -> bool:
     """Check whether stdout still has a reader."""
     return _STDOUT not in _broken_descriptors and not portable.has_lost_reader(_STDOUT)

@@ -83,6 +83,11 @@ def test_failure_exit_code_survives_a_closed_pipe(jobs: None) -> None:
     assert (done.returncode, done.stderr) == (1, "error: <stdout>: broken pipe\n")
 
 
+def test_full_disk_is_reported_once_with_its_exit_code() -> None:
+    done = shell("heroctl version >/dev/full")
+    assert (done.returncode, done.stderr) == (1, "error: no space left on device\n")
+
+
 @pytest.mark.parametrize("form", ["table", "json", "yaml"])
 def test_pipe_gets_utf8_in_any_locale(jobs: None, form: str) -> None:
     done = shell(f"heroctl job list -o {form}", PYTHONIOENCODING="latin-1", PYTHONUTF8="0")
