@@ -95,7 +95,8 @@ def _list_authorized_tokens(addr: str | None, action: str, resource: str) -> Non
         items = api.who_can(action, *_split_resource(resource))["items"]
     rows = [[item["token"], item["why"]] for item in items]
     empty_message = (
-        "no token has this permission; root on a node's machine always has all permissions"
+        "no token that you may read has this permission; root on a node's machine always has all "
+        "permissions"
     )
     output.print_result(
         items,

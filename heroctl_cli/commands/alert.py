@@ -43,6 +43,8 @@ def _list_alerts(addr: str | None) -> None:
     alerts = status.get("alerts", [])
     if status["is_paused"]:
         output.warn("the cluster is paused after a restore, so its alerts are suspended")
+    if not status["has_quorum"]:  # A starting node evaluates no alerts until it has caught up.
+        output.warn("this node has no quorum, so alerts may be missing; see: heroctl status")
     output.print_result(alerts, text=lambda: print_alerts(alerts))
     if not alerts:
         output.print_notice("this node reports no active alerts")

@@ -104,3 +104,8 @@ def test_reported_decision_matches_the_enforced_one(served: ServedNode) -> None:
     actor = acl.authenticate(text)
     for name in ("web", "db", "db-1", "x"):
         assert actor.may("write", "job", name) == acl.can("new", "write", "job", name).allowed
+
+
+def test_who_makes_no_claim_about_tokens_that_the_caller_cannot_read(cli: Any) -> None:
+    done = cli("acl", "who", "delete", "job/web")
+    assert done.code == 0 and done.err.startswith("no token that you may read has this permission")

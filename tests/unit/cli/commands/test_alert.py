@@ -91,6 +91,15 @@ def test_acknowledged_alert_shows_who_acknowledged_it(
     )
 
 
+def test_empty_list_without_a_quorum_is_not_presented_as_complete(
+    cli: Cli, served: ServedNode
+) -> None:
+    served.node.replicator.go_read_only()
+    done = cli("alert", "list", "-o", "json")
+    assert (done.code, json.loads(done.out)) == (0, [])
+    assert "no quorum, so alerts may be missing" in done.err
+
+
 def test_commands_suggested_by_alerts_exist(cli: Cli) -> None:
     expected = " ".join(command for rule in RULES for command in rule.commands)
     for words in re.findall(r"heroctl ([a-z]+(?: [a-z][a-z-]*)?)(?: (--[a-z]+))?", expected):
