@@ -1,6 +1,7 @@
 """Find the document files in a directory, and track the files that were skipped.
 
-Hidden files and editor backups (`web.yaml~`, `#web.yaml#`) are ignored.
+Hidden files and editor backups (`web.yaml~`, `#web.yaml#`) are ignored, and so is a volume's
+`lost+found`, which only root can read.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ def _walk_directory(
     if not paths:  # This may be an uninitialized submodule or an unmounted file system.
         yield SkippedPath(str(directory), "empty directory")
     for path in paths:
-        if path.name.startswith((".", "#")) or path.name.endswith("~"):
+        if path.name.startswith((".", "#")) or path.name.endswith("~") or path.name == "lost+found":
             continue
         try:
             status = path.stat()

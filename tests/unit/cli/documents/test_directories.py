@@ -96,6 +96,13 @@ def test_unreadable_subdirectory_is_an_error(
     assert list_job_names(served) == ["cart", "web"]
 
 
+def test_lost_and_found_of_a_volume_is_not_read(cli, served, shop):
+    (shop / "lost+found").mkdir()
+    (shop / "lost+found" / "old.yaml").write_text(JOB.format("old"))
+    assert cli("apply", "-f", shop).code == 0
+    assert list_job_names(served) == ["cart", "web"]
+
+
 def truncate_file(path: Path) -> None:
     """Truncate the file, as a full disk would."""
     os.truncate(path, 0)
