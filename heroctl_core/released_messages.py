@@ -45,6 +45,8 @@ RECOVER_HINT: Final = (
 ENDS_WITH_BEFORE_OPTION: Final = re.compile(r"(?::|with) --before \d+$")  # A restore's hint.
 NO_RECOVERY_POINT: Final = ("unknown", "none")  # The text begins so if there is no figure.
 UNREADABLE_RECOVERY_POINT: Final = f"unknown: {UNREADABLE_BACKUPS}"
+# This part of a hint is for programs. No command has such an option.
+STALE_READ_HINT: Final = 'to read data that may be outdated, pass consistency="stale"'
 OLD_KEY_NAME: Final = "backup key"  # The plan of a restore calls the cluster key this.
 TOKEN_EXPIRED: Final = "the token has expired"  # noqa: S105 - a decision has no field for this
 ALERT_SEPARATOR: Final = ": "  # Separates a problem from its cause, and advice from commands.
@@ -74,6 +76,11 @@ def is_error_of(location: str, error: str) -> bool:
 def strip_location(location: str, error: str) -> str:
     """Remove the destination or resource that a recorded or received error begins with."""
     return error.removeprefix(f"{location}: ")
+
+
+def strip_stale_read_hint(hint: str) -> str:
+    """Remove the advice that only a program can follow from the hint of an error."""
+    return "; ".join(step for step in hint.split("; ") if step != STALE_READ_HINT)
 
 
 def parse_unknown_route(message: str) -> str | None:

@@ -20,6 +20,7 @@ import click
 
 from heroctl_core.base.redaction import redact
 from heroctl_core.errors import HeroctlError, UsageError
+from heroctl_core.released_messages import strip_stale_read_hint
 
 from . import streams
 from .status_line import STATUS_LINE
@@ -303,19 +304,20 @@ def run_prompt(prompt: Callable[[], T]) -> T:
 
 def print_error(error: HeroctlError, settings: CliSettings) -> int:
     """Print an error to stderr and return its exit code."""
+    hint = error.hint and strip_stale_read_hint(error.hint)
     if settings.output_format == "json":
         problem = {
             "type": "error",
             "code": error.exit_code,
             "reason": error.reason,
             "message": error.message,
-            "hint": error.hint,
+            "hint": hint,
         }
         print_line(json.dumps(problem, ensure_ascii=False), err=True)
     else:
         print_prose(f"error: {error.message}", err=True)
-        if error.hint:
-            print_prose(f"hint: {error.hint}", err=True)
+        if hint:
+            print_prose(f"hint: {hint}", err=True)
     return error.exit_code
 
 

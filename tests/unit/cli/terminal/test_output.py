@@ -12,8 +12,11 @@ from typing import Any
 import pytest
 
 from heroctl_cli.main import run
+from heroctl_cli.terminal import output
 from heroctl_core.base.codec import pack
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
+from heroctl_core.errors import ReadOnly
+from heroctl_core.released_messages import STALE_READ_HINT
 from heroctl_core.state.commands import PutJob
 from tests.harness.in_memory.memory_node import ServedNode
 
@@ -102,3 +105,11 @@ def test_declined_or_interrupted_prompt_prints_error_on_a_new_line(
     shown = "".join(capfd.readouterr())
     ended = "" if typed else "\n"
     assert shown.endswith(f"delete job web? [y/N]: {ended}error: {error}\n"), shown
+
+
+@pytest.mark.parametrize("output_format", ["table", "json"])
+def test_hint_omits_the_argument_that_only_programs_can_pass(capsys, output_format):
+    error = ReadOnly("no quorum", hint=f"{STALE_READ_HINT}; check heroctl status")
+    output.print_error(error, output.CliSettings(output_format=output_format))
+    printed = capsys.readouterr().err
+    assert "check heroctl status" in printed and "consistency" not in printed
