@@ -50,6 +50,13 @@ def is_retention_waiting(day: Day) -> bool:
     return LONG_STOP_DAY <= day.number <= LONG_STOP_DAY + RETENTION_DAYS + 3
 
 
+def have_most_snapshots_expired(day: Day, upload_times: Mapping[str, float]) -> bool:
+    """Check whether the bucket still has mainly the snapshots from before the long stop."""
+    stored_s = [time_s for key, time_s in upload_times.items() if key.endswith(".tar.gz")]
+    expired_count = sum(day.backup_s - time_s > RETENTION_DAYS * DAY_S for time_s in stored_s)
+    return 2 * expired_count > len(stored_s)
+
+
 def list_lasting_alerts(day: Day) -> set[str]:
     """Return the alerts whose cause lasts for the whole day."""
     return _REQUIRED.get(day.event, set())

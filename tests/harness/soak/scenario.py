@@ -16,7 +16,7 @@ from .bounds import Sample
 from .calendar import Day, SiteEvent
 from .clients import SiteClients
 from .observer import SiteObserver
-from .site import AgingSite
+from .site import AgingSite, SoakFailure
 
 
 class SoakScenario:
@@ -78,8 +78,26 @@ class SoakScenario:
         self._clients.execute(f"work {last_day.number + 1}")
         site.advance(INTERVAL_S)  # Each node evaluates its alerts once more.
         calm_day = replace(last_day, event=None, previous_event=None)
+        explained = checks.AFTER_THE_RECOVERY | checks.list_explained_alerts(calm_day)
+        if checks.have_most_snapshots_expired(last_day, site.bucket.list_upload_times()):
+            self._confirm_deletions(last_day)
+            explained |= {"retention_blocked"}
         self._wait_until_healthy(calm_day)
-        observer.check_logs(checks.AFTER_THE_RECOVERY | checks.list_explained_alerts(calm_day))
+        observer.check_logs(explained)
+
+    def _confirm_deletions(self, day: Day) -> None:
+        """Require the alert about the snapshots from before the long stop, and follow its advice.
+
+        The lost cluster waited quietly, because it had recorded the stop. Backups do not contain
+        that record, so the recovered cluster cannot tell the stop from a wrong clock.
+        """
+        site = self._site
+        site.advance_until(
+            lambda: "retention_blocked" in self._observer.read_alerts(), "retention_blocked fires"
+        )
+        site.run("n1", "snapshot", "prune", "--yes")
+        if checks.have_most_snapshots_expired(day, site.bucket.list_upload_times()):
+            raise SoakFailure("the confirmed prune has kept the expired snapshots")
 
     def _check_backups(self, day: Day) -> list[str]:
         status = self._observer.read_backups()

@@ -69,6 +69,14 @@ def test_retention_may_wait_quietly_for_one_period_after_the_long_stop() -> None
     assert checks.check_retention(late, objects)
 
 
+def test_recovery_may_block_retention_only_while_most_snapshots_have_expired() -> None:
+    day = find_day(SiteEvent.MONTHS_OFF, 1)
+    old_s = START.timestamp()
+    objects = {"a.tar.gz": old_s, "a.piece": old_s, "new.tar.gz": day.backup_s}
+    assert not checks.have_most_snapshots_expired(day, objects)
+    assert checks.have_most_snapshots_expired(day, objects | {"b.tar.gz": old_s})
+
+
 @pytest.mark.parametrize(
     ("line", "is_problem"),
     [
