@@ -78,20 +78,23 @@ def keep_large_buffers_off_heap() -> None:
 
 
 class MemoryReleaser:
-    """Return unused memory to the system, in a process that only runs a node.
+    """Return unused memory to the system. An embedded node does so only during a restore.
 
     glibc keeps the free pages between allocations, which after a restore are as large as the
     replaced state. Closed connections are reference cycles, and an idle node allocates so little
     that Python keeps them for weeks.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_restoring: Callable[[], bool]) -> None:
+        self._is_restoring = is_restoring
         self._collect_at_s = time.monotonic() + _COLLECT_EVERY_S
         self._trim_at_s = time.monotonic() + _TRIM_EVERY_S
 
     def release_if_due(self) -> None:
         """Trim the heap every ten seconds, and collect garbage hourly unless that delays Raft."""
         if is_process_shared():
+            if self._is_restoring():
+                trim_heap()
             return
         now_s = time.monotonic()
         if now_s >= self._collect_at_s:
@@ -104,7 +107,12 @@ class MemoryReleaser:
 
 
 def trim_heap() -> None:
-    """Return the free pages of glibc's heap to the system."""
+    """Return the free pages of glibc's heap to the system.
+
+    Call this before a second copy of the state is loaded. One thread loads the state and another
+    rewrites its rows, so the first thread's arena can be as large as the state, although it is
+    empty. Trimming blocks other allocations for milliseconds, so an embedded node does it rarely.
+    """
     _call_glibc("malloc_trim", 0)
 
 

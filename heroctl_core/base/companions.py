@@ -4,8 +4,8 @@ glibc gives each new thread a malloc arena, which keeps the buffers that the thr
 every backup started its own threads, an embedded node would fill one arena after another. While a
 node runs, a returned companion therefore waits for the next caller, and reuses its buffers.
 
-A library must not tune its host's allocator instead. Trimming also helps little, and it blocks the
-host's allocations for as long as it scans the heap.
+A library must not tune its host's allocator instead. Trimming helps little with these buffers, and
+it blocks the host's allocations for as long as it scans the heap.
 
 There is no lock, because a signal handler or the garbage collector may return a companion.
 """

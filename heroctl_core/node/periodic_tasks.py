@@ -45,7 +45,7 @@ def build_periodic_tasks(
         node.backup_health.refresh_cache,
         node.backup_config.publish_digest,
         node.file_reporter.publish,
-        MemoryReleaser().release_if_due,
+        MemoryReleaser(lambda: node.runtime.machine.active_restore is not None).release_if_due,
         *more_tasks,
     ]
     if node.credentials is not None:

@@ -4,20 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from pathlib import Path
 from types import ModuleType
 from unittest.mock import Mock
 
 import pytest
 
-from heroctl_core import interpreter
+from heroctl_core import ControlPlane, generate_key_file, interpreter
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.catalogue.records.backup_records import Run
 from heroctl_core.catalogue.watching import subjects
 from heroctl_core.crypto.sealed import Keyring
+from heroctl_core.errors import HeroctlError
+from heroctl_core.node import periodic_tasks
+from heroctl_core.node.backups.scratch_node import ScratchReplayer
 from heroctl_core.server.http import events, pool
 from heroctl_core.values.rows import Change
 from tests.harness.clock import patch_time
 from tests.harness.in_memory.replicator import InMemoryReplicator
+from tests.harness.polling import wait
 
 
 def set_time(monkeypatch: pytest.MonkeyPatch, module: ModuleType, now_s: float) -> None:
@@ -38,12 +44,51 @@ def test_a_dedicated_process_trims_its_heap_often_and_collects_a_small_one_every
     monkeypatch.setattr(interpreter, "sys", Mock(getallocatedblocks=lambda: blocks))
     monkeypatch.setattr(interpreter, "is_process_shared", lambda: is_shared)
     set_time(monkeypatch, interpreter, 0)
-    releaser = interpreter.MemoryReleaser()
+    releaser = interpreter.MemoryReleaser(is_restoring=lambda: False)
     for now_s in (5, 10, 15, 20, 3600, 3605, 7200):
         set_time(monkeypatch, interpreter, now_s)
         releaser.release_if_due()
     assert collector.collect.call_count == collections
     assert glibc.call_count == trims
+
+
+@pytest.fixture
+def glibc(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Record the calls of glibc in a process that embeds its nodes."""
+    glibc = Mock()
+    monkeypatch.setattr(interpreter, "_call_glibc", glibc)
+    monkeypatch.setattr(interpreter, "is_process_shared", lambda: True)
+    return glibc
+
+
+@pytest.mark.process
+def test_heap_is_trimmed_before_the_process_of_a_restore_test(glibc: Mock, tmp_path: Path) -> None:
+    missing = tmp_path / "missing"
+    with pytest.raises(HeroctlError):
+        ScratchReplayer([missing]).replay_segments(missing, missing, missing)
+    glibc.assert_called_once_with("malloc_trim", 0)
+
+
+@pytest.mark.process
+def test_heap_is_trimmed_before_a_restore_loads_its_archive(glibc: Mock, tmp_path: Path) -> None:
+    generate_key_file(tmp_path / "key")
+    with ControlPlane.open(data_dir=tmp_path / "data", key_file=tmp_path / "key") as plane:
+        plane.snapshot.save(tmp_path / "snap.tar.gz")
+        glibc.assert_not_called()
+        plane.snapshot.restore(tmp_path / "snap.tar.gz", confirm_cluster="heroctl")
+    glibc.assert_called_with("malloc_trim", 0)
+
+
+@pytest.mark.process
+def test_embedded_node_trims_its_heap_while_rows_are_staged(
+    glibc: Mock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A follower loads no archive, and sees only this of an online restore."""
+    monkeypatch.setattr(periodic_tasks, "INTERVAL_S", 0.01)
+    with ControlPlane.open(data_dir=tmp_path) as plane:
+        plane._catalogue.restores.begin("a restore", OPERATOR)
+        wait(lambda: glibc.called)
+    glibc.assert_called_with("malloc_trim", 0)
 
 
 @pytest.mark.parametrize(("age_s", "is_kept"), [(59, True), (60, False)])

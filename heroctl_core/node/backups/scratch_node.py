@@ -22,6 +22,7 @@ from ...base.portable import raise_oom_score
 from ...catalogue.records.backup_records import Check
 from ...client.wire import parse_problem
 from ...errors import NodeFault
+from ...interpreter import trim_heap
 from ...recovery.applying.target import RestoreTestResult
 from ...snapshot.manifest import MadeOf
 
@@ -44,6 +45,7 @@ class ScratchProcess:
         Raise the error that the process reports, or NodeFault if it exits without reporting one.
         """
         with self._run_lock:
+            trim_heap()  # The child cannot use the memory that this process has merely freed.
             return self._run_child(task)
 
     def _run_child(self, task: dict[str, object]) -> Any:

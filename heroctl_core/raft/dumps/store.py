@@ -22,7 +22,7 @@ from ...base.file_limit import EXHAUSTED
 from ...base.files import PARTIAL_SUFFIX, fsync_dir, wrap_os_errors, write_all
 from ...base.thread_pool import DaemonThreadPool
 from ...errors import Damaged, FileFault, HeroctlError, NodeFault
-from ...interpreter import yield_gil
+from ...interpreter import trim_heap, yield_gil
 from ...state.machine import StateMachine, View
 from ..interface import Lineage
 from ..log.entries import Entry
@@ -278,6 +278,7 @@ class DiskDumpStore:
         self, ref: DumpRef, sink: FileSink, held: View | None
     ) -> InstallableDump:
         sink.finish(self._directory / ref.name)
+        trim_heap()
         dump = load_dump(
             self._directory,
             ref,

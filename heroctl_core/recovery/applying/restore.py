@@ -20,6 +20,7 @@ from ...base.formatting import shell_quote
 from ...catalogue.resources.jobs import has_managed_jobs
 from ...crypto.keys import BackupKey, list_key_ids
 from ...errors import RecoveryError, WrongKey
+from ...interpreter import trim_heap
 from ...raft.consensus.apply_failure import describe_error
 from ...raft.datadir.data_marker import DataMarker
 from ...snapshot.archive import ArchiveReader
@@ -55,6 +56,7 @@ def make_archive_source(
     """Return a restore source that reads an archive, shown to the operator as `name`."""
 
     def read_archive(stored: TargetState) -> tuple[ArchiveFacts, ArchiveContent]:
+        trim_heap()
         content = read_content(archive, keys, stored.view)
         outline = archive.outline
         facts = ArchiveFacts(

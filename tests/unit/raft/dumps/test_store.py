@@ -158,6 +158,16 @@ def test_received_snapshot_is_verified_and_loaded(node: Node, other: Node) -> No
     assert other.dumps.read(ref).machine.count("jobs") == 20
 
 
+def test_free_memory_is_returned_before_a_received_snapshot_is_loaded(
+    node: Node, other: Node
+) -> None:
+    with patch.object(interpreter, "_call_glibc") as glibc:
+        ref = node.written(7)
+        glibc.assert_not_called()
+        other.load(ref, bytes_of(node, ref))
+    glibc.assert_called_once_with("malloc_trim", 0)
+
+
 def test_received_snapshot_is_synced_before_rename(
     node: Node, other: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
