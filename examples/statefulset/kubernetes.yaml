@@ -97,7 +97,7 @@ spec:
             httpGet: {path: /readyz, port: http}
           resources:
             # This suits 20 MB of state. See "What a container needs" in docs/how-to/install.md.
-            requests: {cpu: 100m, memory: 512Mi}
+            requests: {cpu: 100m, memory: 640Mi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/app}
             - {name: tmp, mountPath: /tmp}

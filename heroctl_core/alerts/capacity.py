@@ -10,7 +10,7 @@ from .. import limits
 from ..base.memory_limit import MemoryLimit
 from ..state.extensions import TASKS
 from ..state.rows import LOCKS
-from ..state.sizing import estimate_loaded_bytes, estimate_needed_bytes
+from ..state.sizing import RESERVE_BYTES, estimate_loaded_bytes, estimate_needed_bytes
 from .facts import ExpiringToken, LimitUsage
 from .limit_rules import MEMORY, WARNING_FRACTION
 
@@ -85,8 +85,9 @@ class CapacityReader:
         memory_bytes = self._get_memory_limit().at_most_bytes
         if not memory_bytes:
             return []
-        needed_bytes = estimate_needed_bytes(size_bytes, row_count)
-        return [LimitUsage(MEMORY, needed_bytes, memory_bytes, "bytes", _STATUS, is_local=True)]
+        # A node with few writes runs well without the reserve, and must not get an alert.
+        used_bytes = estimate_needed_bytes(size_bytes, row_count) - RESERVE_BYTES
+        return [LimitUsage(MEMORY, used_bytes, memory_bytes, "bytes", _STATUS, is_local=True)]
 
     def _measure_series(self) -> LimitUsage:
         """Return the usage of all metric series, or of one token's share if that is fuller."""

@@ -8,13 +8,14 @@ from typing import Final
 
 from ..base.clock import DAY_MS
 from ..base.formatting import format_size
+from ..state.sizing import RESERVE_BYTES
 from ..values.alerts import AlertProblem, ProblemsBySubject
 from .facts import AlertFacts, LimitUsage
 
 WARNING_FRACTION: Final = 0.8
 FULL_FRACTION: Final = 0.99  # A write of several items is refused before the very last one is used.
 ACCEPTED_DAYS: Final = 90
-MEMORY: Final = "memory"  # The subject for the memory that a node needs by the sizing rule.
+MEMORY: Final = "memory"  # Its usage is the result of the sizing rule, without the reserve.
 
 
 def find_nearly_reached_limits(facts: AlertFacts) -> ProblemsBySubject:
@@ -44,10 +45,11 @@ def _describe_usage(usage: LimitUsage, facts: AlertFacts) -> AlertProblem:
     cause = "writes beyond the limit are refused"
     advice = "find and remove what is no longer needed"
     if usage.name == MEMORY:
-        needed = format_size(usage.used)
+        needed_bytes = usage.used + RESERVE_BYTES
+        needed = format_size(needed_bytes)
         text = f"{facts.node} needs {needed} of memory, and has {format_size(usage.limit)}"
         cause = "it may run out during a restore, a restore test or while it catches up"
-        enough_mb = math.floor(usage.used / WARNING_FRACTION / 1e6) + 1
+        enough_mb = math.floor(max(needed_bytes, usage.used / WARNING_FRACTION) / 1e6) + 1
         advice = f"give its machine or container at least {enough_mb:,} MB, or {advice}"
     elif usage.is_local:
         setting = "max_state_bytes" if facts.is_from_arguments else "limits.state_bytes"

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-BASE_BYTES: Final = 200_000_000
+BASE_BYTES: Final = 400_000_000
+# This part of the base is used only after many writes: by the watch history, by the changes that
+# await their backup, and by the free memory that malloc keeps after both.
+RESERVE_BYTES: Final = 200_000_000
 ROW_OVERHEAD_BYTES: Final = 300  # This covers a row's key and Python's objects.
 # A restore, a restore test and a follower that receives a Raft snapshot each hold a second state.
 STATE_COPIES: Final = 2

@@ -47,7 +47,7 @@ def test_every_part_reports_its_figures_at_a_tiny_size() -> None:
     expected |= {"large_5_disk_per_byte", "large_5_disk_restart_extra_mb", "large_2_link_s"}
     expected |= {"small_10_writes_p99_ms", "small_10_floor_s", "small_10_floor_ratio"}
     assert expected <= set(figures)
-    # Twice the state, with 300 bytes more for each of the 9,900 rows, plus 200 MB.
-    assert figures["small_10_online_mb"]["at_most"] == 225
+    # Twice the state, with 300 bytes more for each of the 9,900 rows, plus 400 MB.
+    assert figures["small_10_online_mb"]["at_most"] == 425
     # A restore test has a second process, which must be counted.
     assert figures["small_10_test_mb"]["value"] > 1.3 * figures["small_10_start_mb"]["value"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -26,6 +27,7 @@ from heroctl_core.crypto import pki
 from heroctl_core.errors import Denied
 from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import TlsCredentials, TlsFiles
+from heroctl_core.state import sizing
 from heroctl_core.values.alerts import Alert
 from tests.harness.cli.results import Cli
 from tests.harness.clock import ManualClock
@@ -250,9 +252,9 @@ def test_node_warns_before_the_state_outgrows_its_memory(aging: AgingNode, cli: 
     fill_settings(aging, 80)
     [alert] = aging.alerts_after(0)
     assert alert.key == ("limit_nearly_reached", "memory")
-    assert alert.what == "n1 needs 224.1 MB of memory, and has 128.0 MB"
+    assert alert.what == "n1 needs 424.1 MB of memory, and has 128.0 MB"
     assert alert.is_local  # A follower must send it, because the leader may have more memory.
-    assert "at least 281 MB" in alert.advice
+    assert "at least 425 MB" in alert.advice
     aging.memory = MemoryLimit(281_000_000, is_exact=True)
     assert not aging.alerts_after(0)
     aging.memory = MemoryLimit()
@@ -260,6 +262,25 @@ def test_node_warns_before_the_state_outgrows_its_memory(aging: AgingNode, cli: 
     aging.memory = MemoryLimit(280_000_000, is_exact=False)
     run(cli, *aging.alerts_after(0)[0].commands)
     assert not aging.alerts_after(0)
+
+
+@pytest.mark.parametrize("row_overhead_bytes", [300, 3_000_000, 25_000_000])
+def test_memory_alert_keeps_the_threshold_of_release_0_11(
+    aging: AgingNode, monkeypatch: pytest.MonkeyPatch, row_overhead_bytes: int
+) -> None:
+    """An upgrade must not alert a healthy node. The overheads imitate states of up to 2 GB."""
+    monkeypatch.setattr(sizing, "ROW_OVERHEAD_BYTES", row_overhead_bytes)
+    fill_settings(aging, 80)
+    machine = aging.node.replicator.machine
+    state_bytes = machine.size_bytes + row_overhead_bytes * machine._row_count
+    threshold_bytes = int((2 * state_bytes + 200_000_000) / 0.8)
+    aging.memory = MemoryLimit(threshold_bytes + 1, is_exact=True)
+    assert not aging.alerts_after(0)
+    aging.memory = MemoryLimit(threshold_bytes - 1, is_exact=True)
+    [alert] = aging.alerts_after(0)
+    [advised_mb] = re.findall(r"at least ([\d,]+) MB", alert.advice)
+    advised_bytes = int(advised_mb.replace(",", "")) * 10**6
+    assert advised_bytes >= max(threshold_bytes + 1, 2 * state_bytes + sizing.BASE_BYTES)
 
 
 def test_lower_limit_raises_a_local_alert_that_names_its_key(aging: AgingNode) -> None:

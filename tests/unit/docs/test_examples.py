@@ -19,7 +19,7 @@ import pytest
 from heroctl_core.alerts.limit_rules import WARNING_FRACTION
 from heroctl_core.config.documents import parse_values
 from heroctl_core.limits import MIB
-from heroctl_core.state.sizing import estimate_needed_bytes
+from heroctl_core.state.sizing import RESERVE_BYTES, estimate_needed_bytes
 from tests.harness.in_memory.memory_node import serve
 from tests.harness.paths import ROOT
 
@@ -155,10 +155,19 @@ def test_stop_timeout_covers_the_shutdown(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["deploy/kubernetes.yaml", "statefulset/kubernetes.yaml"])
-def test_memory_suits_20_mb_of_small_rows_without_an_alert(name: str) -> None:
+def test_memory_meets_the_sizing_rule_for_20_mb_of_small_rows(name: str) -> None:
     """The request counts too, because many clusters set the limit to it."""
     state_bytes = 20_000_000
     row_bytes = 80  # A setting with a short name and a number takes about 90.
     needed_bytes = estimate_needed_bytes(state_bytes, state_bytes // row_bytes)
     amounts_mib = re.findall(r"memory: (\d+)Mi", (EXAMPLES / name).read_text())
-    assert needed_bytes < WARNING_FRACTION * min(map(int, amounts_mib)) * MIB
+    memory_bytes = min(map(int, amounts_mib)) * MIB
+    assert needed_bytes <= memory_bytes
+    assert needed_bytes - RESERVE_BYTES < WARNING_FRACTION * memory_bytes  # No alert fires.
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/how-to/install.md"])
+def test_manual_states_the_sizing_rule_of_the_code(page: str) -> None:
+    text = (EXAMPLES.parent / page).read_text()
+    amounts_mb = re.findall(r"(?i)twice the state plus (\d+) MB", text)
+    assert {int(amount) * 10**6 for amount in amounts_mb} == {estimate_needed_bytes(0, 0)}

@@ -77,7 +77,10 @@ CONSTANTS_BY_PARAGRAPH = {
     "A cluster holds": "ROWS STATE_BYTES ROW_BYTES",
     "A page of a list": "server.pages.PAGE_ITEMS server.pages.PAGE_BYTES EVENT_BYTES",
     "The alert `limit_nearly_reached`": "alerts.limit_rules.WARNING_FRACTION",
-    "A node also raises": "alerts.capacity.SMALL_STATE_BYTES alerts.limit_rules.WARNING_FRACTION",
+    "A node with at least": (
+        "alerts.capacity.SMALL_STATE_BYTES state.sizing.RESERVE_BYTES "
+        "alerts.limit_rules.WARNING_FRACTION"
+    ),
     "The whole cluster": "HEARTBEAT_NODES OUTPUT_REQUESTS LOCK_WAITERS",
 }
 

@@ -168,10 +168,10 @@ def test_status_and_metrics_show_the_size_and_the_needed_memory(
     served.node.settings.put("large", "x" * 150_000)
     fields = parse_fields(cli("status").out)
     assert re.fullmatch(r"150\.\d kB of at most 2\.1 GB", fields["state size"])
-    assert re.fullmatch(r"200\.3 MB \(\S+ has 8\.0 GB\)", fields["memory needed"])
+    assert re.fullmatch(r"400\.3 MB \(\S+ has 8\.0 GB\)", fields["memory needed"])
     status = json.loads(cli("status", "-o", "json").out)
     state_bytes = status["state_bytes"]
-    needed_bytes = 2 * (state_bytes + 300 * sum(1 for _ in served.node.view().rows())) + 200_000_000
+    needed_bytes = 2 * (state_bytes + 300 * sum(1 for _ in served.node.view().rows())) + 400_000_000
     assert status["memory_needed_bytes"] == needed_bytes
     metrics = served.client().get("/metrics").body
     assert f"\nheroctl_state_bytes {state_bytes}\n" in metrics

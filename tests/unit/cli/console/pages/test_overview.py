@@ -56,7 +56,7 @@ def test_new_cluster_shows_the_setup_steps(served: ServedNode, browser: ConsoleB
         "heroctl key confirm recovery-kit.txt",
         "Done: Backup destinations are configured Backups are stored at near and far.",
         "heroctl backup run && heroctl backup test --run",
-        "of at most 2.1 GB. Memory needed: 200.0 MB",
+        "of at most 2.1 GB. Memory needed: 400.0 MB",
     )
 
 
@@ -76,7 +76,7 @@ def test_healthy_cluster_shows_the_verdict_before_the_details(
         "Restore test Passed 60 minutes ago",
         "Node’s disk near far, offsite",
         "24 s 25 s 26 s 27 s 28 s 29 s 30 s 31 s 32 s 33 s 34 s 35 s",
-        "of at most 2.1 GB. Memory needed: 200.",
+        "of at most 2.1 GB. Memory needed: 400.",
         "payments-ci put job web",
         "Changes not yet offsite",
         "Writes per minute 6",
