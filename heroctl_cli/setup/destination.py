@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 import click
 
 from heroctl_core.base import secret_files
+from heroctl_core.base.text import decode, find_character_error
 from heroctl_core.config.destinations import (
     format_destination,
     format_recover_command,
@@ -31,9 +32,11 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 # This matches both ~/.aws/credentials and a file of environment variables.
 _CREDENTIAL_LINE: Final = re.compile(
-    r"""^[ \t]*(?:export[ \t]+)?aws_(\w+)[ \t]*=[ \t]*(["']?)(\S+?)\2[ \t\r]*$""",
-    re.IGNORECASE | re.MULTILINE,
+    r"(?:export\s+)?(aws_(?:access_key_id|secret_access_key|session_token))\s*=\s*(.*)",
+    re.IGNORECASE,
 )
+# A comment follows a space, because a secret may contain either character.
+_CREDENTIAL_VALUE: Final = re.compile(r"""(?:(["'])(.*?)\1|(\S*))(?:\s+[#;].*)?""")
 _CREDENTIALS_HINT: Final = "write two lines: AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..."
 # The platform sets these for every process, so the server sees them too.
 _ROLE_VARIABLES: Final = ("AWS_EC2_METADATA_", "AWS_CONTAINER_", "AWS_WEB_IDENTITY_", "AWS_ROLE_")
@@ -242,17 +245,40 @@ def _validate_bucket(storage: Storage) -> None:
 
 def _read_credentials_file(path: Path) -> tuple[str, str]:
     """Return the access key ID and the secret. Error messages must never quote the content."""
-    text = secret_files.read_secret(path, allow_any_text=True)
-    entries = [(name.lower(), value) for name, _, value in _CREDENTIAL_LINE.findall(text)]
-    values = dict(entries)
-    if "session_token" in values:
-        raise UsageError(
-            f"{path} has temporary credentials, which are not supported",
-            hint="use a permanent access key, or --s3-role",
-        )
-    if len(values) < len(entries) or not {"access_key_id", "secret_access_key"} <= values.keys():
-        raise UsageError(f"{path} must contain exactly one access key", hint=_CREDENTIALS_HINT)
-    return values["access_key_id"], values["secret_access_key"]
+    data = secret_files.read_bytes(path)
+    secret_files.parse_secret(data, str(path), allow_any_text=True)  # It must be text.
+    values: dict[str, str] = {}
+    for number, line in enumerate(re.split(r"\r*\n|\r", decode(data)), 1):
+        name, value = _parse_credential_line(line.strip(), f"{path}, line {number}")
+        if value and values.setdefault(name, value) != value:
+            text = (
+                f"{path} must contain exactly one access key, but line {number} sets {name} again"
+            )
+            raise UsageError(text, hint=_CREDENTIALS_HINT)
+        if value and name == "AWS_SESSION_TOKEN":
+            raise UsageError(
+                f"{path} has temporary credentials, which are not supported",
+                hint="use a permanent access key, or --s3-role",
+            )
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        if name not in values:
+            text = f"{path} must contain exactly one access key, but no line sets {name}"
+            raise UsageError(text, hint=_CREDENTIALS_HINT)
+    return values["AWS_ACCESS_KEY_ID"], values["AWS_SECRET_ACCESS_KEY"]
+
+
+def _parse_credential_line(line: str, location: str) -> tuple[str, str]:
+    """Return the name and value in a line, which are empty if it sets no credential."""
+    if (entry := _CREDENTIAL_LINE.fullmatch(line)) is None:
+        return "", ""
+    name = entry[1].upper()
+    match = _CREDENTIAL_VALUE.fullmatch(entry[2])
+    value = entry[2] if match is None else match[2] or match[3] or ""
+    problem = find_character_error(value)
+    if problem or match is None:
+        problem = problem or "has a space in it: put it in quotes, or start a comment with #"
+        raise UsageError(f"{location}: the value of {name} {problem}")
+    return name, value
 
 
 def ask_for_access_key(storage: Storage) -> Storage:
