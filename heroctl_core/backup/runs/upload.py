@@ -19,6 +19,7 @@ from ...base.clock import Clock
 from ...base.files import wrap_os_errors
 from ...catalogue.records.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 from ...catalogue.records.backup_store import Backups
+from ...catalogue.records.failed_checks import is_marked
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,
@@ -28,6 +29,7 @@ from ...errors import (
     ObjectMissing,
     PermissionMissing,
     StorageDenied,
+    StorageError,
     StorageUnavailable,
 )
 from ...raft.interface import Replicator
@@ -221,14 +223,28 @@ class SnapshotUploader:
         log.info("backup %s is stored at %s", archive.name, self.name)
         # The first copy shows that the destination returns what it is given, and self-repair reads
         # the later ones. A copy that failed before may have the right digest but the wrong bytes.
-        copies = (known.copies.get(self.name) for known in self._backups.archives())
+        copies = [known.copies.get(self.name) for known in self._backups.archives()]
         is_first = not any(known and known.opened_ms for known in copies)
         is_due = is_first or archive.copies[self.name].error is not None
-        if is_due and self._has_key_to_decrypt(archive):
-            with self._measure_phase_duration("open"):
-                self._download_and_verify(archive)
-            copy = replace(copy, opened_ms=self._replicator.clock_ms())
+        try:
+            if is_due and self._has_key_to_decrypt(archive):
+                with self._measure_phase_duration("open"):
+                    self._download_and_verify(archive)
+                copy = replace(copy, opened_ms=self._replicator.clock_ms())
+            elif any(known and (known.is_unread or is_marked(known)) for known in copies):
+                self._check_read_permission(archive)
+        except PermissionMissing:
+            # A key that may use HEAD but not GET is write-only too, or its alert would never end.
+            return Copy(CopyState.OK, started_ms)
         return copy
+
+    def _check_read_permission(self, archive: Archive) -> None:
+        """Raise PermissionMissing if GET is denied. The periodic check reports other errors."""
+        try:
+            self._storage.read_start(archive.name, 1)
+        except StorageError as error:
+            if isinstance(error, PermissionMissing):
+                raise
 
     def _has_key_to_decrypt(self, archive: Archive) -> bool:
         """Check whether this node has a key that decrypts the snapshot.

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.repair import location_check
+from heroctl_core.catalogue.records.failed_checks import find_failed_checks
 from tests.harness.backups.repairing_node import HOUR_S, RepairingNode, flip_byte
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.servers.s3_server import s3_server
@@ -76,6 +77,31 @@ def test_write_only_key_costs_two_requests_for_each_check(
         node.repair(60)
     assert len(proxy.requests) == 4 and not node.has_findings
     assert node.newest.copies["far"].error is None
+
+
+def test_backup_ends_the_failed_check_of_a_key_that_may_use_head_but_not_get(
+    node: RepairingNode, proxy: S3Faults
+) -> None:
+    proxy.plan_fault("^GET [^?]*/heroctl-", DENIED, times=1000)
+    node.repair(HOUR_S)
+    assert "far" in find_failed_checks(node.backups.archives())
+    for _ in range(2):
+        node.take_snapshot()
+        node.repair(HOUR_S)
+        assert node.copy("far").is_unread and not find_failed_checks(node.backups.archives())
+    proxy.clear_faults()
+    node.take_snapshot()
+    assert not node.copy("far").is_unread
+
+
+def test_first_snapshot_is_stored_with_a_key_that_may_use_head_but_not_get(
+    tmp_path: Path, proxy: S3Faults
+) -> None:
+    proxy.plan_fault("^GET [^?]*/heroctl-", DENIED, times=1000)
+    node = RepairingNode(tmp_path, proxy.server.storage())
+    node.save()
+    node.repair(HOUR_S)
+    assert node.copy("far").is_unread and node.copy("far").error is None
 
 
 def test_check_gives_up_a_request_after_the_retry_period(
