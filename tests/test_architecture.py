@@ -120,7 +120,11 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "annotationlib": ("base.signatures",),  # It is in the standard library since Python 3.14.
     "apprise": ("alerts.channels",),
     "boto3": ("backup.storage.s3_session",),
-    "botocore": ("backup.storage.s3_client", "backup.storage.s3_session"),
+    "botocore": (
+        "backup.storage.s3_client",
+        "backup.storage.s3_credentials",
+        "backup.storage.s3_session",
+    ),
     "click": ("heroctl_cli.*",),
     "croniter": ("base.schedule",),
     "cryptography": ("crypto.*",),
@@ -132,6 +136,9 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "pysyncobj": ("raft.consensus.pysyncobj_adapter",),
     "pytest": ("testing.fixtures",),
     "typing_extensions": ("typed_extension", "typed_table"),  # Only type checkers import it.
+    "urllib3": (
+        "backup.storage.s3_client",
+    ),  # It comes with botocore, which lets its errors through.
     "yaml": ("config.yaml_text", "config.yaml_foreign"),
     "zstandard": ("snapshot.sections",),
 }

@@ -118,7 +118,7 @@ def _drop_missing_ca_file(route: Storage) -> Storage:
 
 def list_fallback_region_routes(route: Storage) -> list[Storage]:
     """Return the route that a node uses if its store rejects AWS_REGION. AWS itself has none."""
-    from heroctl_core.backup.storage.s3_client import FALLBACK_REGION  # This import is slow.
+    from heroctl_core.backup.storage.s3_session import FALLBACK_REGION  # This import is slow.
 
     return [replace(route, region=FALLBACK_REGION)] if route.endpoint_url and route.region else []
 

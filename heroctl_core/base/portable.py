@@ -284,6 +284,15 @@ def signal_group(group: int, number: int) -> bool:
     return True
 
 
+def owns_terminal() -> bool:
+    """Check whether this process runs in the foreground of a terminal, so that it may prompt."""
+    if IS_WINDOWS:
+        return os.isatty(0)
+    with suppress(OSError), Path("/dev/tty").open("rb", buffering=0) as terminal:
+        return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    return False
+
+
 def after_fork_in_child(callback: Callable[[], object]) -> None:
     """Call `callback` in every forked child. Windows has no fork."""
     if not IS_WINDOWS:

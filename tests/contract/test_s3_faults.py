@@ -548,3 +548,61 @@ def test_bucket_in_the_endpoint_variable_is_named_only_if_listing_fails(
     body = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>"
     proxy.plan_fault("GET", Fault(status=200, body=body))
     assert not list(storage.list())
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        Fault(cut_answer=0.5, breaks_tls=True),
+        Fault(503, "SlowDown", cut_answer=0.5, breaks_tls=True),
+        Fault(503, "SlowDown", cut_answer=0.5),
+    ],
+    ids=["TLS error", "TLS error in an error response", "cut error response"],
+)
+def test_every_request_is_retried_after_a_broken_response(
+    proxy: S3Faults, source: Path, tmp_path: Path, fault: Fault
+) -> None:
+    """A command does not retry a server that is unreachable, but this one has responded."""
+    policy = replace(FAST_RETRIES, retries_unreachable=False)
+    storage = S3Storage(proxy.server.storage(prefix=f"{tmp_path.name}/"), policy)
+    if fault.status is not None:  # Otherwise the response to an upload has no body.
+        proxy.plan_fault("^PUT", fault)
+    storage.put("broken", source, {})
+    proxy.plan_fault("^GET", fault)
+    assert download(storage, "broken") == source.read_bytes()
+    proxy.plan_fault("^GET", fault)
+    assert storage.read_start("broken", 1000) == source.read_bytes()[:1000]
+    proxy.plan_fault("^GET", fault)
+    assert [listed.name for listed in storage.list()] == ["broken"]
+
+
+def test_lasting_tls_error_in_a_download_is_an_outage(
+    proxy: S3Faults, storage: S3Storage, source: Path
+) -> None:
+    storage.put("undecryptable", source, {})
+    proxy.plan_fault("^GET", Fault(cut_answer=0.1, breaks_tls=True), times=3)
+    with pytest.raises(StorageUnavailable, match=r"no response .* bad record mac"):
+        download(storage, "undecryptable")
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_truncated"),
+    [
+        ("<Generation>17</Generation><IsLatest>false</IsLatest>", "false"),
+        ("<Generation>17</Generation><IsLatest>true</IsLatest>", "true"),
+        ("<VersionId/><IsLatest>false</IsLatest>", "false"),
+    ],
+    ids=["Google", "Google with more pages", "empty id"],
+)
+def test_versions_without_an_id_are_refused(
+    proxy: S3Faults, storage: S3Storage, fields: str, is_truncated: str
+) -> None:
+    """Deleting such a version by its name alone would delete the current object."""
+    body = (
+        f"<ListBucketResult><IsTruncated>{is_truncated}</IsTruncated><Version><Key>prod/a</Key>"
+        f"{fields}<Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>"
+        "</Version></ListBucketResult>"
+    )
+    proxy.plan_fault("versions", Fault(200, body=body))
+    with pytest.raises(StorageUnavailable, match="without a VersionId, as Google Cloud Storage"):
+        next(storage.list_versions())

@@ -299,6 +299,7 @@ class S3Storage:
                     response = self._client.call("list_object_versions", **parameters)
                 except ObjectMissing:
                     return  # The store does not support versions.
+                self._check_version_ids(response)
                 entries = [
                     ListedObject(
                         entry["Key"].removeprefix(prefix) + VERSION_SEPARATOR + entry["VersionId"],
@@ -315,6 +316,17 @@ class S3Storage:
                     if page == last:
                         raise ValueError("the listing repeats the same page")
             yield from (listed for listed in entries if listed.name > after)
+
+    def _check_version_ids(self, response: Mapping[str, Any]) -> None:
+        """Refuse a listing whose versions cannot be named. Google gives a Generation instead."""
+        has_no_marker = response["IsTruncated"] and not response.get("NextKeyMarker")
+        unnamed = (entry for entry in response.get("Versions", []) if not entry.get("VersionId"))
+        if any(has_no_marker or not entry["IsLatest"] for entry in unnamed):
+            raise StorageUnavailable(
+                f"{self.name}: the store lists versions without a VersionId, as Google Cloud "
+                "Storage does, so HeroCtl can neither read nor delete them",
+                hint="restore or delete the former versions with the provider's own tools",
+            )
 
     def delete(self, name: str) -> None:
         """Delete an object or version.

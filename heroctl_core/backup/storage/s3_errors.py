@@ -100,9 +100,9 @@ _OPERATIONS: Final = {  # The description of each operation, and the permission 
     "list_parts": ("list the parts of", "s3:ListMultipartUploadParts"),
     "abort_multipart_upload": ("abort the upload to", "s3:AbortMultipartUpload"),
 }
-_EXPIRED_CODES: Final = ("ExpiredToken", "TokenRefreshRequired")
+EXPIRED_CODES: Final = ("ExpiredToken", "ExpiredTokenException", "TokenRefreshRequired")
 _CREDENTIAL_ERRORS: Final = {
-    **dict.fromkeys(_EXPIRED_CODES, "the credentials have expired"),
+    **dict.fromkeys(EXPIRED_CODES, "the credentials have expired"),
     "InvalidToken": "the session token is not valid",
     "InvalidAccessKeyId": "the server does not recognize the access key",
     "SignatureDoesNotMatch": "the secret access key does not match the access key",
@@ -192,7 +192,7 @@ def classify_error_response(
         return S3Failure(error._with_fault("no_bucket"))
     if response.code in _CREDENTIAL_ERRORS:
         error = StorageDenied(f"{prefix}: {_CREDENTIAL_ERRORS[response.code]}", hint=KEY_HINT)
-        error._fault = "expired_key" if response.code in _EXPIRED_CODES else "wrong_key"
+        error._fault = "expired_key" if response.code in EXPIRED_CODES else "wrong_key"
         return S3Failure(error, RetryAction.RENEW)
     if _is_storage_full(response):
         text = f"{prefix}: {FULL_MESSAGE} ({format_s3_error_response(response)})"
@@ -213,14 +213,19 @@ def classify_error_response(
     return _classify_permanent_s3_failure(prefix, permission, response)
 
 
-def classify_credential_failure(storage: str, reason: str, *, is_transient: bool) -> S3Failure:
+def classify_credential_failure(
+    storage: str, reason: str, *, is_transient: bool, is_expired: bool, needs_mfa: bool
+) -> S3Failure:
     """Classify a failure to obtain credentials from the standard AWS sources, such as STS."""
-    text = f"{storage}: cannot get AWS credentials: {reason}"
-    if is_transient:
+    text = f"{storage}: cannot get AWS credentials: {' '.join(redact(reason).split()):.400}"
+    hint = "renew the standard AWS credentials, or set access_key_id and secret_access_key"
+    if needs_mfa:  # A retry would need a new code.
+        hint = "try again on a terminal with a new MFA code, or use credentials without MFA"
+    elif is_transient:
         hint = "check the network, and whether the provider reports an outage"
         return S3Failure(StorageUnavailable(text, hint=hint), RetryAction.RETRY)
-    hint = "renew the standard AWS credentials, or set access_key_id and secret_access_key"
-    return S3Failure(StorageDenied(text, hint=hint), RetryAction.RENEW)
+    error = StorageDenied(text, hint=hint)._with_fault("expired_key" if is_expired else None)
+    return S3Failure(error, RetryAction.RENEW)
 
 
 def is_transient_response(response: S3ErrorResponse) -> bool:
@@ -286,8 +291,8 @@ def format_s3_error_response(response: S3ErrorResponse) -> str:
 
 
 def has_expired_credentials(error: HeroctlError) -> bool:
-    """Check whether a request failed because the bucket reported its credentials as expired."""
-    return isinstance(error, StorageDenied) and error._fault == "expired_key"
+    """Check whether a request failed because its credentials have expired."""
+    return error._fault == "expired_key"
 
 
 def adapt_key_hint(error: HeroctlError) -> None:

@@ -24,24 +24,12 @@ from ...config.aws_defaults import AwsDefaults, build_aws_defaults
 from ...config.model import Storage
 from ...config.unset_variables import advise_setting_variable, find_unset_variable_error
 from ...errors import FileFault, StorageDenied
+from .s3_credentials import StandardCredentials, load_standard_credentials
 from .s3_errors import KEY_HINT
 
+FALLBACK_REGION: Final = "us-east-1"  # boto3 signs for this region if it finds none.
 # boto3 raises AttributeError if the lines after `s3 =` in a profile are not indented.
 SETTINGS_ERRORS: Final = (boto.BotoCoreError, ValueError, OSError, AttributeError)
-NO_CREDENTIALS: Final = (
-    boto.NoCredentialsError,
-    boto.PartialCredentialsError,
-    boto.CredentialRetrievalError,
-    boto.TokenRetrievalError,
-)
-
-
-class CredentialFailure(Exception):
-    """The standard AWS credentials could not be fetched or renewed, because of `cause`."""
-
-    def __init__(self, cause: Exception) -> None:
-        super().__init__()
-        self.cause = cause
 
 
 class _CompactFileLoader(JSONFileLoader):  # type: ignore[misc]
@@ -110,25 +98,22 @@ def find_region(session: Any) -> str | None:
     return session.region_name or os.environ.get("AWS_REGION") or None
 
 
-def mark_credential_failures(credentials: Any) -> None:
-    """Make the standard AWS credentials raise CredentialFailure if they cannot be renewed.
+def use_standard_credentials(
+    session: Any, region: str | None, sources: object
+) -> StandardCredentials:
+    """Give a session the process's standard AWS credentials, for a bucket in `region`.
 
-    botocore renews them while it signs a request, and each source fails with other exceptions.
-    Unmarked, they would end in a traceback, or a denial by STS would pass for the bucket's.
+    Without a region, botocore would ask the global STS endpoint, whose tokens newer regions refuse.
+    Names such as `auto` belong to other stores, and have no STS endpoint.
     """
-    if credentials is None:
-        return
-    fetch = credentials.get_frozen_credentials
-
-    def fetch_or_raise() -> object:
-        try:
-            return fetch()
-        except NO_CREDENTIALS:
-            raise
-        except Exception as error:
-            raise CredentialFailure(error) from error
-
-    credentials.get_frozen_credentials = fetch_or_raise
+    partitions = session.get_available_partitions()
+    known = {name for each in partitions for name in session.get_available_regions("s3", each)}
+    candidates = (region or "", session.region_name, os.environ.get("AWS_REGION", ""))
+    default = session.region_name or FALLBACK_REGION  # A store's own STS may expect any name.
+    sts_region = next((name for name in candidates if name in known), default)
+    credentials = load_standard_credentials(session._session, sts_region, sources)
+    session._session.register_component("credential_provider", credentials)
+    return credentials
 
 
 def _parse_timestamp(text: str) -> datetime:

@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, wait
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
@@ -38,6 +39,17 @@ _LISTING_BATCH: Final = 64
 _RUNNING_REQUESTS_MAX: Final = 100
 
 _DESTINATION: Final[ContextVar[_Destination | None]] = ContextVar("destination", default=None)
+_pauses: Final[list[None]] = []  # It has an item for each active `pause_watchdogs`.
+
+
+@contextmanager
+def pause_watchdogs() -> Iterator[None]:
+    """Count no silence during this block, in which all requests may wait for the operator."""
+    _pauses.append(None)
+    try:
+        yield
+    finally:
+        _pauses.pop()
 
 
 def report_activity(pause_s: float = 0.0) -> None:
@@ -164,6 +176,8 @@ class Watchdog:
         future: Future[T] = pool.submit(destination.run, request)
         pool.shutdown(wait=False)
         while not wait([future], _POLL_S).done:
+            if _pauses:
+                started_s = time.monotonic()
             self._check_silence(
                 destination, time.monotonic() - max(started_s, destination.active_s)
             )

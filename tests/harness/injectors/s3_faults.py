@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 import ssl
@@ -18,6 +19,7 @@ from typing import Final
 from ..servers.s3_server import S3Server
 
 _CHUNKS_PER_BODY: Final = 16
+_DAMAGED_TLS_RECORD: Final = b"\x17\x03\x03\x00\x40" + bytes(64)
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +30,8 @@ class Fault:
     clock that is `clock_ahead_s` ahead. `cut_request` and `cut_answer` break the connection after
     that fraction (0 to 1) of the body. With `loses_answer`, the server executes the request but the
     connection closes without a response. `flips` flips one bit on the way to the server. `pause_s`
-    is a pause before each sixteenth of both bodies.
+    is a pause before each sixteenth of both bodies. With `breaks_tls`, a damaged TLS record
+    follows the part of the response that `cut_answer` lets through.
     """
 
     status: int | None = None
@@ -40,6 +43,7 @@ class Fault:
     loses_answer: bool = False
     flips: bool = False
     pause_s: float = 0.0
+    breaks_tls: bool = False
 
 
 class S3Faults:
@@ -202,6 +206,8 @@ class _Handler(BaseHTTPRequestHandler):
         for start in range(0, send_bytes, step):
             self.faults.closing.wait(fault.pause_s)
             self.wfile.write(body[start : min(start + step, send_bytes)])
+        if fault.breaks_tls:
+            os.write(self.connection.fileno(), _DAMAGED_TLS_RECORD)
         self.close_connection = fault.cut_answer is not None
 
     def _send_error(self, fault: Fault, status: int) -> None:

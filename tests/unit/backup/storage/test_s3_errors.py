@@ -180,11 +180,18 @@ def test_rejected_key_is_recognized_whatever_the_error_says(code: str, advice: s
     assert str(error.hint).startswith(advice)
 
 
+@pytest.mark.parametrize(
+    ("code", "advice"),
+    [
+        ("InvalidAccessKeyId", "check the access key and its secret"),
+        ("ExpiredToken", "renew the credentials"),
+    ],
+)
 def test_rejected_key_is_recognized_after_a_destination_check(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, code: str, advice: str
 ) -> None:
     """`heroctl init` gets the error through a finding, and has no settings to correct yet."""
-    response = S3ErrorResponse(403, "InvalidAccessKeyId")
+    response = S3ErrorResponse(403, code)
     cause = classify_error_response("far", "s3://far/", "put_object", response).error
     findings = [finding_from_error("far", cause)]
     monkeypatch.setattr(destination_check, "diagnose_backup_destinations", lambda *_: findings)
@@ -192,4 +199,4 @@ def test_rejected_key_is_recognized_after_a_destination_check(
     with pytest.raises(StorageError) as raised:
         destination_check.check_new_destinations(Config(), [far], [], is_restored=True)
     adapt_key_hint(raised.value)
-    assert raised.value.hint == "check the access key and its secret, then repeat this command"
+    assert raised.value.hint == f"{advice}, then repeat this command"

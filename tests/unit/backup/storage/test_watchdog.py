@@ -165,3 +165,11 @@ def test_recovery_sends_one_request_to_a_hanging_destination(
         released.set()
     assert far.requests == 1
     assert reporter.notes[0] == "waiting for destination far ..."
+
+
+def test_silence_is_not_counted_while_the_operator_is_asked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    far = stall(monkeypatch, 30)
+    with watchdog.pause_watchdogs():
+        assert len(list(Watchdog(is_patient=False).guard(far).list())) == 1

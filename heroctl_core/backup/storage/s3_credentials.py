@@ -1,0 +1,96 @@
+"""Load the standard AWS credentials once for all the S3 clients of a process.
+
+An MFA code works only once, and a `credential_process` may ask questions too. The clients therefore
+share one botocore credentials object, which renews itself in one thread while the others wait.
+"""
+
+from __future__ import annotations
+
+import getpass
+import threading
+from contextlib import nullcontext, suppress
+from json import JSONDecodeError
+from typing import Any, Final
+
+from botocore import exceptions as boto
+from botocore.credentials import create_credential_resolver
+
+from ...base.portable import owns_terminal
+from .watchdog import pause_watchdogs
+
+# botocore does not check the JSON of a credential process or a container agent.
+_LOAD_ERRORS: Final = (boto.BotoCoreError, OSError, JSONDecodeError, KeyError, AttributeError)
+
+
+class CredentialFailure(Exception):
+    """The standard AWS credentials could not be fetched or renewed, because of `cause`."""
+
+    def __init__(self, cause: Exception, *, needs_mfa: bool = False) -> None:
+        super().__init__()
+        self.cause = cause
+        self.needs_mfa = needs_mfa
+
+
+class StandardCredentials:
+    """A botocore credential provider that names its failures. Thread-safe."""
+
+    def __init__(self, core: Any, region: str, sources: object) -> None:
+        """Find the credentials of the botocore session `core`, or raise CredentialFailure."""
+        self.sources = sources
+        self.needs_mfa = False
+        self.is_discarded = False
+        self._last_error: Exception | None = None
+        resolver = create_credential_resolver(core, region_name=region)
+        resolver.get_provider("assume-role")._prompter = self._ask_for_mfa_code
+        try:
+            with pause_watchdogs() if owns_terminal() else nullcontext():
+                self._credentials = resolver.load_credentials()
+        except _LOAD_ERRORS as error:
+            raise CredentialFailure(error) from error
+        if self._credentials is None:
+            self.is_discarded = True  # The next client must search again.
+        else:
+            self._fetch = self._credentials.get_frozen_credentials
+            self._credentials.get_frozen_credentials = self._fetch_or_raise
+
+    def load_credentials(self) -> Any:
+        """Return botocore's credentials, or None if there are none."""
+        return self._credentials
+
+    def _fetch_or_raise(self) -> object:
+        """Return the current key. botocore calls this while it signs a request.
+
+        Each source fails with other exceptions. Unmarked, they would end in a traceback, or a
+        denial by STS would pass for the bucket's.
+        """
+        try:
+            return self._fetch()
+        except Exception as error:
+            # botocore asks for only one code, and then hides why that attempt failed.
+            if not (self._last_error and isinstance(error, boto.RefreshWithMFAUnsupportedError)):
+                self._last_error = error
+            raise CredentialFailure(self._last_error, needs_mfa=self.needs_mfa) from error
+
+    def _ask_for_mfa_code(self, prompt: str) -> str:
+        self.needs_mfa = True
+        # Otherwise getpass would wait on a server's stdin, or suspend a background process.
+        if not owns_terminal():
+            raise OSError("the profile needs an MFA code, but there is no terminal to ask for it")
+        with pause_watchdogs(), suppress(EOFError):
+            return getpass.getpass(prompt).strip()
+        raise OSError("no MFA code was entered")
+
+
+_lock: Final = threading.Lock()
+_latest: Final[list[StandardCredentials]] = []  # It has at most one item.
+
+
+def load_standard_credentials(core: Any, region: str, sources: object) -> StandardCredentials:
+    """Return the process's credentials, which are loaded again if `sources` has changed.
+
+    The first caller chooses the `region` of STS, because its tokens are valid in other regions too.
+    """
+    with _lock:
+        if not _latest or _latest[0].is_discarded or _latest[0].sources != sources:
+            _latest[:] = [StandardCredentials(core, region, sources)]
+        return _latest[0]
