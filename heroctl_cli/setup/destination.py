@@ -274,10 +274,12 @@ def _parse_credential_line(line: str, location: str) -> tuple[str, str]:
     name = entry[1].upper()
     match = _CREDENTIAL_VALUE.fullmatch(entry[2])
     value = entry[2] if match is None else match[2] or match[3] or ""
-    problem = find_character_error(value)
-    if problem or match is None:
-        problem = problem or "has a space in it: put it in quotes, or start a comment with #"
-        raise UsageError(f"{location}: the value of {name} {problem}")
+    if problem := find_character_error(value):
+        hint = "copy it again without typographic or invisible characters"
+        raise UsageError(f"{location}: the value of {name} {problem}", hint=hint)
+    if match is None:
+        hint = "put it in quotes, or start a comment with #"
+        raise UsageError(f"{location}: the value of {name} has a space in it", hint=hint)
     return name, value
 
 
