@@ -19,7 +19,6 @@ from ...base.clock import Clock
 from ...base.files import wrap_os_errors
 from ...catalogue.records.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 from ...catalogue.records.backup_store import Backups
-from ...catalogue.records.failed_checks import is_marked
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,
@@ -47,6 +46,9 @@ from .scheduling import (
 )
 
 _HURRIED_RETRY_S: Final = 1.0
+
+# These request a run like an operator, but because backups are damaged or cannot be read.
+_AUTOMATIC_REQUESTERS: Final = ("self-repair", "continuous backup", "timeline check")
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -223,28 +225,33 @@ class SnapshotUploader:
         log.info("backup %s is stored at %s", archive.name, self.name)
         # The first copy shows that the destination returns what it is given, and self-repair reads
         # the later ones. A copy that failed before may have the right digest but the wrong bytes.
-        copies = [known.copies.get(self.name) for known in self._backups.archives()]
-        is_first = not any(known and known.opened_ms for known in copies)
+        archives = self._backups.archives()
+        copies = [known.copies[self.name] for known in archives if self.name in known.copies]
+        is_first = not any(known.opened_ms for known in copies)
         is_due = is_first or archive.copies[self.name].error is not None
-        try:
-            if is_due and self._has_key_to_decrypt(archive):
-                with self._measure_phase_duration("open"):
-                    self._download_and_verify(archive)
-                copy = replace(copy, opened_ms=self._replicator.clock_ms())
-            elif any(known and (known.is_unread or is_marked(known)) for known in copies):
-                self._check_read_permission(archive)
-        except PermissionMissing:
-            # A key that may use HEAD but not GET is write-only too, or its alert would never end.
+        # A key that may use HEAD but not GET is write-only too, or its alert would never end. The
+        # operator confirms that with a backup, because other runs must not hide a broken policy.
+        newest = next((known for known in copies if known.state is CopyState.OK), copy)
+        is_failing = any(known.error for known in copies)
+        may_be_write_only = newest.is_unread or (is_failing and self._is_by_operator(archive))
+        if may_be_write_only and self._is_read_denied(archive):
             return Copy(CopyState.OK, started_ms)
+        if is_due and self._has_key_to_decrypt(archive):
+            with self._measure_phase_duration("open"):
+                self._download_and_verify(archive)
+            copy = replace(copy, opened_ms=self._replicator.clock_ms())
         return copy
 
-    def _check_read_permission(self, archive: Archive) -> None:
-        """Raise PermissionMissing if GET is denied. The periodic check reports other errors."""
+    def _is_by_operator(self, archive: Archive) -> bool:
+        runs = (run for run in self._backups.runs() if run.name == archive.run)
+        return any(run.by_hand and run.by not in _AUTOMATIC_REQUESTERS for run in runs)
+
+    def _is_read_denied(self, archive: Archive) -> bool:
         try:
             self._storage.read_start(archive.name, 1)
-        except StorageError as error:
-            if isinstance(error, PermissionMissing):
-                raise
+        except StorageError as error:  # The periodic check reports the other errors.
+            return isinstance(error, PermissionMissing)
+        return False
 
     def _has_key_to_decrypt(self, archive: Archive) -> bool:
         """Check whether this node has a key that decrypts the snapshot.

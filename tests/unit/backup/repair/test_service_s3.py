@@ -7,9 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.repair import location_check
+from heroctl_core.backup.conflicts import timeline_monitor
+from heroctl_core.backup.continuous import progress
+from heroctl_core.backup.repair import location_check, rules
+from heroctl_core.backup.runs import upload
+from heroctl_core.catalogue.records.backup_records import Copy
 from heroctl_core.catalogue.records.failed_checks import find_failed_checks
-from tests.harness.backups.repairing_node import HOUR_S, RepairingNode, flip_byte
+from tests.harness.backups.repairing_node import DAY_S, HOUR_S, RepairingNode, flip_byte
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.servers.s3_server import s3_server
 
@@ -79,29 +83,48 @@ def test_write_only_key_costs_two_requests_for_each_check(
     assert node.newest.copies["far"].error is None
 
 
+def take_scheduled_snapshot(node: RepairingNode) -> Copy:
+    """Return the copy at far of the next day's snapshot, after its check."""
+    previous = node.newest.name
+    node.clock.advance(DAY_S)
+    node.save()
+    node.repair(HOUR_S)
+    assert node.newest.name != previous and not node.backups.runs()[0].by_hand
+    return node.copy("far")
+
+
 def test_backup_ends_the_failed_check_of_a_key_that_may_use_head_but_not_get(
     node: RepairingNode, proxy: S3Faults
 ) -> None:
     proxy.plan_fault("^GET [^?]*/heroctl-", DENIED, times=1000)
     node.repair(HOUR_S)
     assert "far" in find_failed_checks(node.backups.archives())
-    for _ in range(2):
-        node.take_snapshot()
-        node.repair(HOUR_S)
-        assert node.copy("far").is_unread and not find_failed_checks(node.backups.archives())
+    assert not take_scheduled_snapshot(node).is_unread  # The denial may be a mistake.
+    assert "far" in find_failed_checks(node.backups.archives())
+    node.take_snapshot()
+    assert node.copy("far").is_unread and take_scheduled_snapshot(node).is_unread
+    assert not find_failed_checks(node.backups.archives())
     proxy.clear_faults()
     node.take_snapshot()
     assert not node.copy("far").is_unread
 
 
-def test_first_snapshot_is_stored_with_a_key_that_may_use_head_but_not_get(
+def test_runs_that_react_to_damage_do_not_pass_for_the_operators() -> None:
+    names = {rules.REQUESTED_BY, progress.REQUESTED_BY, timeline_monitor.REQUESTED_BY}
+    assert names == set(upload._AUTOMATIC_REQUESTERS)
+
+
+def test_backup_ends_the_failed_first_upload_of_a_key_that_may_use_head_but_not_get(
     tmp_path: Path, proxy: S3Faults
 ) -> None:
     proxy.plan_fault("^GET [^?]*/heroctl-", DENIED, times=1000)
     node = RepairingNode(tmp_path, proxy.server.storage())
     node.save()
+    assert node.copy("far").error is not None
+    node.take_snapshot()
     node.repair(HOUR_S)
     assert node.copy("far").is_unread and node.copy("far").error is None
+    assert take_scheduled_snapshot(node).is_unread
 
 
 def test_check_gives_up_a_request_after_the_retry_period(
