@@ -47,7 +47,11 @@ TESTS = {
     "zstandard": ["vectors/test_archive.py", "unit/snapshot/test_archive.py"],
     "croniter": ["unit/base/test_schedule.py"],
     "tzdata": ["unit/base/test_schedule.py"],
-    "boto3": ["contract/test_storage.py", "unit/backup/storage/test_s3_errors.py"],
+    "boto3": [
+        "contract/test_s3_credentials.py",
+        "contract/test_storage.py",
+        "unit/backup/storage/test_s3_errors.py",
+    ],
     "Jinja2": ["unit/cli/console/pages/test_resources.py"],
     "python-dotenv": ["unit/cli/commands/test_import_file.py"],
     "pydantic-settings": ["unit/test_settings_source.py"],
