@@ -136,9 +136,7 @@ ADAPTERS: dict[str, tuple[str, ...]] = {
     "pysyncobj": ("raft.consensus.pysyncobj_adapter",),
     "pytest": ("testing.fixtures",),
     "typing_extensions": ("typed_extension", "typed_table"),  # Only type checkers import it.
-    "urllib3": (
-        "backup.storage.s3_client",
-    ),  # It comes with botocore, which lets its errors through.
+    "urllib3": ("backup.storage.s3_client",),  # botocore requires it, and passes its errors on.
     "yaml": ("config.yaml_text", "config.yaml_foreign"),
     "zstandard": ("snapshot.sections",),
 }

@@ -18,12 +18,17 @@ from itertools import takewhile
 from typing import Final
 
 from ...base.clock import DAY_MS
-from ...catalogue.records.backup_records import Archive, CopyState, Run, RunState, UploadedChanges
+from ...catalogue.records.backup_records import (
+    CONTINUOUS_BACKUP,
+    Archive,
+    CopyState,
+    Run,
+    RunState,
+    UploadedChanges,
+)
 from ...catalogue.records.failed_checks import remove_mark
 from ..runs.scheduling import retry_after_ms
 
-# The requester shown for snapshots that continuous backup starts.
-REQUESTED_BY: Final = "continuous backup"
 # The first and the longest wait for a snapshot whose upload fails.
 _FAILING_UPLOAD_WAIT_MS: Final = (600_000, DAY_MS)
 
@@ -128,8 +133,10 @@ def may_request_backup_run(runs: Sequence[Run], now_ms: int) -> bool:
     if not runs or runs[0].state in (RunState.REQUESTED, RunState.RUNNING):
         return False
     last = runs[0]
-    if last.by != REQUESTED_BY:
+    if last.by != CONTINUOUS_BACKUP:
         return last.by_hand or last.state is RunState.DONE
-    failed = takewhile(lambda run: run.by == REQUESTED_BY and run.state is not RunState.DONE, runs)
+    failed = takewhile(
+        lambda run: run.by == CONTINUOUS_BACKUP and run.state is not RunState.DONE, runs
+    )
     wait_ms = retry_after_ms(max(1, len([*failed])))
     return abs(now_ms - (last.ended_ms or last.started_ms)) >= wait_ms

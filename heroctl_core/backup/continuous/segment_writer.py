@@ -22,7 +22,7 @@ from ... import limits
 from ...base.clock import Clock
 from ...base.listing_progress import count_responses
 from ...catalogue.records.active_leader import is_active_leader
-from ...catalogue.records.backup_records import Run, RunState, UploadedChanges
+from ...catalogue.records.backup_records import CONTINUOUS_BACKUP, Run, RunState, UploadedChanges
 from ...catalogue.records.backup_store import Backups
 from ...catalogue.records.declarations import CHANGES, FLUSH
 from ...catalogue.records.record_types import FlushRequest
@@ -39,7 +39,6 @@ from .flush import FLUSH_TIMEOUT_S
 from .lag_tracker import LagTracker
 from .member_uploads import MemberUploads
 from .progress import (
-    REQUESTED_BY,
     SpooledSegment,
     find_reachable_revision,
     find_required_base_revision,
@@ -346,7 +345,7 @@ class SegmentWriter:
         if reason is not None and may_request_backup_run(self._backups.runs(), now_ms):
             log.info("requesting a snapshot: %s", reason)
             member_id = self._replicator.status().member_id
-            run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=REQUESTED_BY)
+            run = Run(now_ms, now_ms, self._node, member_id, by_hand=True, by=CONTINUOUS_BACKUP)
             self._backups._put_run(replace(run, state=RunState.REQUESTED))
 
     def record_final_progress(self) -> None:

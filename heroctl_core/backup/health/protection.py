@@ -69,7 +69,7 @@ def mark_unknown_copies(
     """Give the snapshots from before a restore an unverified copy at each unlisted destination.
 
     A restored cluster learns of those snapshots only from listings. If a destination is write-only
-    or has been down since, the lack of a record does not show that it has no copy.
+    or has been down since, a missing record does not show that it has no copy.
     """
     found = {name for archive in archives if archive.run is None for name in archive.copies}
     # Retention begins with a listing, and ends with a warning if that is denied unexpectedly.

@@ -17,7 +17,13 @@ from typing import Final
 
 from ...base.clock import Clock
 from ...base.files import wrap_os_errors
-from ...catalogue.records.backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
+from ...catalogue.records.backup_records import (
+    AUTOMATIC_REQUESTERS,
+    LOCAL_PREFIX,
+    Archive,
+    Copy,
+    CopyState,
+)
 from ...catalogue.records.backup_store import Backups
 from ...crypto.keys import BackupKey
 from ...errors import (
@@ -46,9 +52,6 @@ from .scheduling import (
 )
 
 _HURRIED_RETRY_S: Final = 1.0
-
-# These request a run like an operator, but because backups are damaged or cannot be read.
-_AUTOMATIC_REQUESTERS: Final = ("self-repair", "continuous backup", "timeline check")
 
 log: Final = logging.getLogger("heroctl.backup")
 
@@ -244,7 +247,7 @@ class SnapshotUploader:
 
     def _is_by_operator(self, archive: Archive) -> bool:
         runs = (run for run in self._backups.runs() if run.name == archive.run)
-        return any(run.by_hand and run.by not in _AUTOMATIC_REQUESTERS for run in runs)
+        return any(run.by_hand and run.by not in AUTOMATIC_REQUESTERS for run in runs)
 
     def _is_read_denied(self, archive: Archive) -> bool:
         try:

@@ -22,6 +22,11 @@ from ...values.value import build_dataclass
 LOCAL_PREFIX = "local@"
 # The requester of the run that follows the move of a destination.
 DESTINATION_CHANGE = "destination change"
+# These request a run like an operator, but because backups are damaged or cannot be read.
+SELF_REPAIR = "self-repair"
+CONTINUOUS_BACKUP = "continuous backup"
+TIMELINE_CHECK = "timeline check"
+AUTOMATIC_REQUESTERS = (SELF_REPAIR, CONTINUOUS_BACKUP, TIMELINE_CHECK)
 # A field with this key in its metadata is stored only if it is set. A record of an earlier release,
 # which lacks the field, is then written back unchanged.
 ADDED_LATER = "added later"

@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from heroctl_core.backup.continuous.member_uploads import MemberUploads
-from heroctl_core.backup.continuous.progress import REQUESTED_BY
 from heroctl_core.backup.continuous.segment_writer import SegmentWriter
 from heroctl_core.backup.continuous.sender import SegmentSender
 from heroctl_core.backup.continuous.spool import Spool
 from heroctl_core.backup.health.lag import DestinationLag
 from heroctl_core.backup.inventory.segments import SegmentStore
 from heroctl_core.backup.naming.names import SegmentName, parse_archive_name, parse_segment_name
+from heroctl_core.catalogue.records.backup_records import CONTINUOUS_BACKUP
 from heroctl_core.recovery.planning.content import read_content
 from heroctl_core.recovery.source.chain import RecoveryTarget
 from heroctl_core.recovery.source.replay import rebuild_archive
@@ -139,4 +139,4 @@ def store_first_backup(node: ContinuousNode) -> int:
 
 def is_snapshot_requested(node: ContinuousNode) -> bool:
     """Return whether continuous backup has requested a snapshot."""
-    return node.backups.runs()[0].by == REQUESTED_BY
+    return node.backups.runs()[0].by == CONTINUOUS_BACKUP

@@ -12,9 +12,9 @@ import pytest
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.backup.repair.reading import ObjectReader
-from heroctl_core.backup.repair.rules import REQUESTED_BY
 from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
+from heroctl_core.catalogue.records.backup_records import SELF_REPAIR
 from heroctl_core.catalogue.records.backup_store import change_damage, read_damage
 from heroctl_core.catalogue.records.damage import DamageFinding
 from heroctl_core.config import model
@@ -115,7 +115,7 @@ class RepairingNode(ContinuousNode):
         return any(map(self.list_findings, self.stores))
 
     def count_repair_snapshots(self) -> int:
-        return sum(run.by == REQUESTED_BY for run in self.backups.runs())
+        return sum(run.by == SELF_REPAIR for run in self.backups.runs())
 
 
 def get_snapshot_file(node: RepairingNode, destination: str = "near") -> Path:

@@ -21,9 +21,9 @@ from unittest.mock import patch
 
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.inventory.findings import build_finding
-from heroctl_core.backup.repair.rules import REQUESTED_BY
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.backup.storage.write_only import WRITE_PROBE
+from heroctl_core.catalogue.records.backup_records import SELF_REPAIR
 from heroctl_core.catalogue.records.backup_store import change_damage, list_damage
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.errors import HeroctlError, StorageDenied
@@ -304,7 +304,7 @@ class UpkeepModel:
 
     def _list_repair_snapshot_times(self) -> list[int]:
         runs = self._cluster.backups.runs()
-        return sorted(run.started_ms for run in runs if run.by == REQUESTED_BY)
+        return sorted(run.started_ms for run in runs if run.by == SELF_REPAIR)
 
     def _fail(self, violation: str) -> None:
         raise Violation(f"{violation} after {', '.join(self._log)}")

@@ -89,7 +89,7 @@ class SoakScenario:
         """Require the alert about the snapshots from before the long stop, and follow its advice.
 
         The lost cluster waited quietly, because it had recorded the stop. Backups do not contain
-        that record, so the recovered cluster cannot tell the stop from a wrong clock.
+        that record, so the recovered cluster cannot distinguish the stop from a wrong clock.
         """
         site = self._site
         site.advance_until(

@@ -7,10 +7,10 @@ import pytest
 from heroctl_core import limits
 from heroctl_core.backup.conflicts.timeline_monitor import (
     CHECK_EVERY_S,
-    REQUESTED_BY,
 )
 from heroctl_core.backup.naming.names import build_archive_name
 from heroctl_core.backup.naming.ownership import TimelineCheck
+from heroctl_core.catalogue.records.backup_records import TIMELINE_CHECK
 from heroctl_core.catalogue.records.declarations import CONFLICT, ORIGIN
 from heroctl_core.catalogue.records.earlier_cluster import (
     read_earlier_cluster,
@@ -33,7 +33,7 @@ def test_takeover_of_an_idle_cluster_becomes_a_conflict_until_it_is_accepted(
     leader.clock.advance(CHECK_EVERY_S)
     leader.monitor.check_due()
     assert rehearsal in (leader.backups.record(CONFLICT.name) or {})["text"]
-    assert leader.backups.runs()[0].by == REQUESTED_BY
+    assert leader.backups.runs()[0].by == TIMELINE_CHECK
     assert leader.work() == {}
     assert leader.copies()["far"] == "ok"
     assert leader.is_retention_blocked()

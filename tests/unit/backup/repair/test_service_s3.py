@@ -7,10 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.backup.conflicts import timeline_monitor
-from heroctl_core.backup.continuous import progress
-from heroctl_core.backup.repair import location_check, rules
-from heroctl_core.backup.runs import upload
+from heroctl_core.backup.repair import location_check
 from heroctl_core.catalogue.records.backup_records import Copy
 from heroctl_core.catalogue.records.failed_checks import find_failed_checks
 from tests.harness.backups.repairing_node import DAY_S, HOUR_S, RepairingNode, flip_byte
@@ -107,11 +104,6 @@ def test_backup_ends_the_failed_check_of_a_key_that_may_use_head_but_not_get(
     proxy.clear_faults()
     node.take_snapshot()
     assert not node.copy("far").is_unread
-
-
-def test_runs_that_react_to_damage_do_not_pass_for_the_operators() -> None:
-    names = {rules.REQUESTED_BY, progress.REQUESTED_BY, timeline_monitor.REQUESTED_BY}
-    assert names == set(upload._AUTOMATIC_REQUESTERS)
 
 
 def test_backup_ends_the_failed_first_upload_of_a_key_that_may_use_head_but_not_get(
