@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from botocore.credentials import SSOProvider
+from botocore.credentials import ProcessProvider, SSOProvider
 from botocore.tokens import SSOTokenProvider
 
 from heroctl_core.backup.storage import s3_client, s3_credentials, watchdog
@@ -203,6 +203,23 @@ def test_sts_is_asked_in_the_first_aws_region(
     assert f"/{expected}/sts/" in proxy.headers["authorization"]
 
 
+def test_each_region_assumes_a_role_once_through_its_own_sts(proxy: S3Faults) -> None:
+    write_profiles(ROLE)
+    grant_role(proxy, "first", "second", "third")
+    regions = {"near": "eu-west-1", "far": "ap-south-1", "other": "eu-west-1"}
+    storages = [open_bucket(proxy, name=name, region=regions[name]) for name in regions]
+    assert [find_token_in_use(proxy, each) for each in storages] == ["first", "second", "first"]
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_forked_child_does_not_wait_for_a_load_in_its_parent() -> None:
+    cache = s3_credentials.CREDENTIAL_CACHE
+    with cache._lock:
+        if (pid := os.fork()) == 0:
+            os._exit(cache._lock.locked())
+    assert os.waitpid(pid, 0)[1] == 0
+
+
 def test_concurrent_destinations_share_one_mfa_code(proxy: S3Faults, prompts: list[str]) -> None:
     write_profiles(MFA_ROLE)
     grant_role(proxy, "first", "second")
@@ -270,6 +287,15 @@ def test_wait_for_an_mfa_code_is_not_the_silence_of_the_destination(
     write_profiles(MFA_ROLE)
     grant_role(proxy, "first")
     assert not list(open_bucket(proxy).list())
+    assert pauses and not watchdog._pauses
+
+
+def test_wait_for_a_credential_process_on_a_terminal_is_not_silence(
+    proxy: S3Faults, prompts: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses = []
+    monkeypatch.setattr(ProcessProvider, "load", lambda _: pauses.extend(watchdog._pauses))
+    list_and_fail(proxy)
     assert pauses and not watchdog._pauses
 
 
@@ -345,6 +371,7 @@ def test_credential_process_runs_once_for_all_destinations(proxy: S3Faults, tmp_
         ("printf 'the vault\\nis locked' >&2; exit 1", "the vault is locked"),
         ("echo top-secret", "invalid data"),
         ("""echo '["top-secret"]'""", "invalid data"),
+        (build_process_output("X").replace('"X"', "4102444800"), "invalid data"),
         (build_process_output("2020-01-01T00:00:00Z"), "have expired"),
         (
             "mkdir ~/ran 2>/dev/null || { echo the vault is locked >&2; exit 1; }; "
@@ -352,7 +379,7 @@ def test_credential_process_runs_once_for_all_destinations(proxy: S3Faults, tmp_
             "the vault is locked",
         ),
     ],
-    ids=["fails", "no JSON", "no object", "expired", "renewal fails"],
+    ids=["fails", "no JSON", "no object", "numeric time", "expired", "renewal fails"],
 )
 def test_failure_of_a_credential_process_is_named(
     proxy: S3Faults, script: str, reason: str
@@ -363,11 +390,9 @@ def test_failure_of_a_credential_process_is_named(
     assert "cannot get AWS credentials" in error.message and reason in error.message
 
 
-def test_absent_container_agent_is_an_outage(
-    proxy: S3Faults, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_absent_container_agent_is_named(proxy: S3Faults, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("botocore.utils.ContainerMetadataFetcher.RETRY_ATTEMPTS", 1)
     (port,) = find_free_ports(1)
     monkeypatch.setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", f"http://127.0.0.1:{port}/")
     error = list_and_fail(proxy)
-    assert type(error) is StorageUnavailable and "container" in error.message
+    assert type(error) is StorageDenied and "container" in error.message

@@ -2,6 +2,9 @@
 
 An MFA code works only once, and a `credential_process` may ask questions too. The clients therefore
 share one botocore credentials object, which renews itself in one thread while the others wait.
+
+A role without MFA is the exception. Each region assumes it through its own STS endpoint, so that an
+outage in one region does not stop the backups to another.
 """
 
 from __future__ import annotations
@@ -15,11 +18,11 @@ from typing import Any, Final
 from botocore import exceptions as boto
 from botocore.credentials import create_credential_resolver
 
-from ...base.portable import owns_terminal
+from ...base.portable import after_fork_in_child, owns_terminal
 from .watchdog import pause_watchdogs
 
 # botocore does not check the JSON of a credential process or a container agent.
-_LOAD_ERRORS: Final = (boto.BotoCoreError, OSError, JSONDecodeError, KeyError, AttributeError)
+_INVALID_JSON_ERRORS: Final = (JSONDecodeError, KeyError, AttributeError, TypeError)
 
 
 class CredentialFailure(Exception):
@@ -45,13 +48,16 @@ class StandardCredentials:
         try:
             with pause_watchdogs() if owns_terminal() else nullcontext():
                 self._credentials = resolver.load_credentials()
-        except _LOAD_ERRORS as error:
+        except (boto.BotoCoreError, OSError, *_INVALID_JSON_ERRORS) as error:
             raise CredentialFailure(error) from error
         if self._credentials is None:
             self.is_discarded = True  # The next client must search again.
         else:
             self._fetch = self._credentials.get_frozen_credentials
             self._credentials.get_frozen_credentials = self._fetch_or_raise
+        is_role = getattr(self._credentials, "method", "").startswith("assume-role")
+        has_mfa = any("mfa_serial" in each for each in core.full_config["profiles"].values())
+        self.region = region if is_role and not has_mfa else None  # None suits every region.
 
     def load_credentials(self) -> Any:
         """Return botocore's credentials, or None if there are none."""
@@ -81,16 +87,28 @@ class StandardCredentials:
         raise OSError("no MFA code was entered")
 
 
-_lock: Final = threading.Lock()
-_latest: Final[list[StandardCredentials]] = []  # It has at most one item.
+class _CredentialCache:
+    """The credentials that this process has loaded. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._reset()
+        after_fork_in_child(self._reset)  # Another thread may have held the lock.
+
+    def _reset(self) -> None:
+        self._lock = threading.Lock()
+        self._loaded: list[StandardCredentials] = []
+
+    def load(self, core: Any, region: str, sources: object) -> StandardCredentials:
+        """Return the credentials for `region`, which are loaded again if `sources` has changed."""
+        with self._lock:
+            self._loaded = [
+                each for each in self._loaded if each.sources == sources and not each.is_discarded
+            ]
+            found = next((each for each in self._loaded if each.region in (None, region)), None)
+            if found is None:
+                found = StandardCredentials(core, region, sources)
+                self._loaded.append(found)
+            return found
 
 
-def load_standard_credentials(core: Any, region: str, sources: object) -> StandardCredentials:
-    """Return the process's credentials, which are loaded again if `sources` has changed.
-
-    The first caller chooses the `region` of STS, because its tokens are valid in other regions too.
-    """
-    with _lock:
-        if not _latest or _latest[0].is_discarded or _latest[0].sources != sources:
-            _latest[:] = [StandardCredentials(core, region, sources)]
-        return _latest[0]
+CREDENTIAL_CACHE: Final = _CredentialCache()

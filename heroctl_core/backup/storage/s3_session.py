@@ -24,7 +24,7 @@ from ...config.aws_defaults import AwsDefaults, build_aws_defaults
 from ...config.model import Storage
 from ...config.unset_variables import advise_setting_variable, find_unset_variable_error
 from ...errors import FileFault, StorageDenied
-from .s3_credentials import StandardCredentials, load_standard_credentials
+from .s3_credentials import CREDENTIAL_CACHE, StandardCredentials
 from .s3_errors import KEY_HINT
 
 FALLBACK_REGION: Final = "us-east-1"  # boto3 signs for this region if it finds none.
@@ -111,7 +111,7 @@ def use_standard_credentials(
     candidates = (region or "", session.region_name, os.environ.get("AWS_REGION", ""))
     default = session.region_name or FALLBACK_REGION  # A store's own STS may expect any name.
     sts_region = next((name for name in candidates if name in known), default)
-    credentials = load_standard_credentials(session._session, sts_region, sources)
+    credentials = CREDENTIAL_CACHE.load(session._session, sts_region, sources)
     session._session.register_component("credential_provider", credentials)
     return credentials
 
