@@ -22,6 +22,8 @@ from typing import Final
 from ...base.clock import is_future_dated
 from ...base.schedule import Schedule, jitter_ms
 from ...catalogue.records.backup_records import (
+    AFTER_RESTORE,
+    KEY_CHANGE,
     LOCAL_PREFIX,
     Archive,
     Copy,
@@ -37,7 +39,6 @@ from ..naming.names import parse_archive_name
 RETRY_MS: Final = (60_000, 3_600_000)
 # These are longer, because a restore test downloads a whole archive.
 RETEST_MS: Final = (900_000, 24 * 3_600_000)
-_AFTER_RESTORE: Final = "restore"  # The requester of the run that follows a restore.
 _MANUAL_ATTEMPTS_MAX: Final = 3
 _UPLOAD_STATES: Final = (CopyState.PENDING, CopyState.UNVERIFIED)
 
@@ -119,7 +120,7 @@ def plan_key_change_run(runs: Sequence[Run], key_ids: str, now_ms: int) -> Run |
         return None
     if _is_backing_off([run for run in newer if run.key_ids == key_ids], now_ms):
         return None
-    return Run(now_ms, now_ms, "", "", by_hand=True, state=RunState.REQUESTED, by="key change")
+    return Run(now_ms, now_ms, "", "", by_hand=True, state=RunState.REQUESTED, by=KEY_CHANGE)
 
 
 def plan_run_after_restore(runs: Sequence[Run], restored_revision: int, now_ms: int) -> Run | None:
@@ -131,9 +132,9 @@ def plan_run_after_restore(runs: Sequence[Run], restored_revision: int, now_ms: 
     if max((name.revision for name in snapshots if name), default=0) >= restored_revision:
         return None
     unsuccessful = takewhile(lambda run: run.state is not RunState.DONE, runs)
-    if _is_backing_off([run for run in unsuccessful if run.by == _AFTER_RESTORE], now_ms):
+    if _is_backing_off([run for run in unsuccessful if run.by == AFTER_RESTORE], now_ms):
         return None
-    return Run(now_ms, now_ms, "", "", by_hand=True, state=RunState.REQUESTED, by=_AFTER_RESTORE)
+    return Run(now_ms, now_ms, "", "", by_hand=True, state=RunState.REQUESTED, by=AFTER_RESTORE)
 
 
 def _is_backing_off(failed: Sequence[Run], now_ms: int) -> bool:

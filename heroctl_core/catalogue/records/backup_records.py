@@ -20,13 +20,21 @@ from ...values.value import build_dataclass
 
 # Followed by the name of the node that has the archive in its data directory.
 LOCAL_PREFIX = "local@"
-# The requester of the run that follows the move of a destination.
-DESTINATION_CHANGE = "destination change"
-# These request a run like an operator, but because backups are damaged or cannot be read.
-SELF_REPAIR = "self-repair"
+# These are the requesters of the runs that a node starts outside the schedule, unasked.
+AFTER_RESTORE = "restore"
 CONTINUOUS_BACKUP = "continuous backup"
+DESTINATION_CHANGE = "destination change"
+KEY_CHANGE = "key change"
+SELF_REPAIR = "self-repair"
 TIMELINE_CHECK = "timeline check"
-AUTOMATIC_REQUESTERS = (SELF_REPAIR, CONTINUOUS_BACKUP, TIMELINE_CHECK)
+AUTOMATIC_REQUESTERS = (
+    AFTER_RESTORE,
+    CONTINUOUS_BACKUP,
+    DESTINATION_CHANGE,
+    KEY_CHANGE,
+    SELF_REPAIR,
+    TIMELINE_CHECK,
+)
 # A field with this key in its metadata is stored only if it is set. A record of an earlier release,
 # which lacks the field, is then written back unchanged.
 ADDED_LATER = "added later"

@@ -17,7 +17,7 @@ from ...base.clock import rfc3339
 from ...base.periodic import PeriodicTask, skip_while_paused
 from ...catalogue.access_control.authorization import Actor, check_permission
 from ...catalogue.catalogue import Catalogue
-from ...catalogue.records.backup_records import Run, RunState
+from ...catalogue.records.backup_records import KEY_CHANGE, Run, RunState
 from ...catalogue.records.client_trust import ClientTrust
 from ...catalogue.records.copy_states import find_good_locations
 from ...catalogue.records.declarations import KEY_COPIES, KEY_STATE, RESEALED
@@ -43,7 +43,6 @@ from .warnings import describe_newer_key
 if TYPE_CHECKING:
     from ...responses.cluster import ExposedJson, KeyChangeJson
 
-_RUN_AUTHOR: Final = "key change"
 _KEY_CHANGE_SCHEMA: Final = 10  # Older members do not follow the stages.
 _LARGE_KIT_SCHEMA: Final = 11  # Older members read at most 4 KiB of a key file.
 
@@ -314,6 +313,6 @@ class KeyChange:
         record: Resealed = {"key_id": state.presented, "revision": machine.revision}
         if self._makes_backups:
             now_ms = self._replicator.clock_ms()
-            run = Run(now_ms, now_ms, "", "", by_hand=True, by=_RUN_AUTHOR)
+            run = Run(now_ms, now_ms, "", "", by_hand=True, by=KEY_CHANGE)
             self._backups._put_run(replace(run, state=RunState.REQUESTED))
         RESEALED.write(self._backups, record)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.repair import location_check
-from heroctl_core.catalogue.records.backup_records import Copy
+from heroctl_core.catalogue.records.backup_records import Copy, Run, RunState
 from heroctl_core.catalogue.records.failed_checks import find_failed_checks
 from tests.harness.backups.repairing_node import DAY_S, HOUR_S, RepairingNode, flip_byte
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
@@ -104,6 +104,21 @@ def test_backup_ends_the_failed_check_of_a_key_that_may_use_head_but_not_get(
     proxy.clear_faults()
     node.take_snapshot()
     assert not node.copy("far").is_unread
+
+
+@pytest.mark.parametrize("requester", ["self-repair", "key change", "restore"])
+def test_automatic_run_does_not_accept_a_denied_get(
+    node: RepairingNode, proxy: S3Faults, requester: str
+) -> None:
+    proxy.plan_fault("^GET [^?]*/heroctl-", DENIED, times=1000)
+    node.repair(HOUR_S)
+    now_ms = node.node.replicator.clock_ms()
+    run = Run(now_ms, now_ms, "", "", by_hand=True, state=RunState.REQUESTED, by=requester)
+    node.backups._put_run(run)
+    node.save()
+    node.repair(HOUR_S)
+    assert node.backups.runs()[0].archive == node.newest.name
+    assert "far" in find_failed_checks(node.backups.archives())
 
 
 def test_backup_ends_the_failed_first_upload_of_a_key_that_may_use_head_but_not_get(
