@@ -86,7 +86,8 @@ def check_pruning_was_not_blocked(
     record: SetRecord, steps: Sequence[PlanStep], unread: Sequence[str]
 ) -> None:
     """Raise RecoveryError if only the skipped files in `unread` have prevented a deletion."""
-    kept = [s for s in steps if s.action == "keep" and s.expect == record.rows[s.kind, s.name]]
+    rows = record.rows
+    kept = [s for s in steps if s.action == "keep" and s.expect == rows[s.kind, s.name]]
     if kept:
         raise RecoveryError(
             f"the documents were applied, but {format_count(len(kept), 'resource')} could not be "
