@@ -154,6 +154,11 @@ def print_details(report: BackupStatusJson, status: StatusJson) -> None:
     if test is not None:
         detail = f": {test['error']}" if test["error"] else ""
         output.print_prose(f"last restore test: {test['started_at']}, {test['verdict']}{detail}")
+    for location, time in report.get("deleted_early", {}).items():
+        output.print_prose(
+            f"last early deletion: {time}, because {location} was short of space; a destination "
+            "had an identical copy"
+        )
     if snapshots:
         output.print_line(f"3-2-1: {_describe_redundancy(snapshots[0])}")
     elif report.get("recovery_point"):

@@ -158,11 +158,6 @@ def iter_status_warnings(report: BackupStatusJson) -> Iterator[str]:
     for destination, pruned in report["retention"].items():
         if pruned["warning"]:
             yield f"retention at {destination}: {pruned['warning']}"
-    for location, time in report.get("deleted_early", {}).items():
-        yield (
-            f"{location} was short of space, and deleted snapshots early after confirming their "
-            f"copies at a destination, most recently at {time}"
-        )
     for newest in report["snapshots"][:1]:
         for destination, error in newest["errors"].items():
             yield f"the newest snapshot at {destination}: {error}"

@@ -575,11 +575,12 @@ def test_deletion_at_one_destination_outweighs_a_refusal_at_another():
 def test_status_reports_an_early_deletion_until_that_snapshot_expires(cli, served, names):
     EARLY_DELETIONS["local@memory"].write(served.node.backups, EarlyDeletion(names[-1], DAY_MS))
     EARLY_DELETIONS["local@removed"].write(served.node.backups, EarlyDeletion(names[0], 0))
-    assert "local@memory was short of space" in cli("backup", "status").err
+    shown = cli("backup", "status")
+    assert "local@memory was short of space" in shown.out and "space" not in shown.err
     report = json.loads(cli("backup", "status", "-o", "json").out)
     assert report["deleted_early"] == {"local@memory": "1970-01-02T00:00:00Z"}
     served.node.backups.change_archive(names[-1], lambda _: None)
-    assert "short of space" not in cli("backup", "status").err
+    assert "short of space" not in cli("backup", "status").out
 
 
 def test_list_shows_a_damaged_copy_as_failed(cli, served, names):
