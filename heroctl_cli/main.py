@@ -226,6 +226,8 @@ def run(arguments: list[str]) -> int:
             arguments, prog_name="heroctl", standalone_mode=False, obj=settings
         )
         sys.stdout.flush()
+        if settings.has_printed_token:
+            streams.check_token_was_written()
         return result if isinstance(result, int) else 0
     except HeroctlError as error:
         return _report_error(error, arguments, settings)

@@ -258,7 +258,8 @@ def print_written_resources(write_results: list[dict[str, Any]]) -> None:
                 output.print_line(f"token: {item['token']}")
                 output.print_notice("save the token now: it will not be shown again")
 
-    output.print_result(write_results, text=print_revisions_and_tokens)
+    has_token = any("token" in item for item in write_results)
+    output.print_result(write_results, text=print_revisions_and_tokens, has_token=has_token)
 
 
 def _build_delete_command(kind: str) -> click.Command:

@@ -97,4 +97,4 @@ def print_bootstrap_token(response: TokenWrittenJson) -> None:
         click.echo(response["token"])
         output.print_notice("save the token now: it will not be shown again")
 
-    output.print_result(response, text=print_token_text)
+    output.print_result(response, text=print_token_text, has_token=True)

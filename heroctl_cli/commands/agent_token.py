@@ -37,4 +37,4 @@ def create_agent_token(
             )
         token = enroll_machine(client, machine, address)
     result = {"kind": "token", "name": name, "token": token}
-    output.print_result(result, text=lambda: output.print_line(token))
+    output.print_result(result, text=lambda: output.print_line(token), has_token=True)

@@ -40,6 +40,7 @@ class CliSettings:
     """Options that apply to the whole invocation. Click carries them as `ctx.obj`."""
 
     output_format: str = "table"
+    has_printed_token: bool = False
     context: str | None = None  # The name of a cluster in the client configuration file.
     progress: str | None = None  # The value of --progress.
 
@@ -88,8 +89,14 @@ def add_output_option(function: F) -> F:
     )(function)
 
 
-def print_result(value: Any, *, text: Callable[[], None] | None = None) -> None:
-    """Print a command's result as JSON or YAML, or call `text` to print it for humans."""
+def print_result(
+    value: Any, *, text: Callable[[], None] | None = None, has_token: bool = False
+) -> None:
+    """Print a command's result as JSON or YAML, or call `text` to print it for humans.
+
+    `has_token` means that it contains a new token, so the command fails if stdout has no reader.
+    """
+    get_settings().has_printed_token |= has_token
     output_format = get_settings().output_format
     if output_format == "json":
         print_line(json.dumps(value, ensure_ascii=False, indent=2))

@@ -9,6 +9,7 @@ import sys
 from typing import Any, Final, TextIO
 
 from heroctl_core.base import portable
+from heroctl_core.errors import HeroctlError
 
 from .status_line import STATUS_LINE
 
@@ -65,6 +66,16 @@ def discard_unwritable_output() -> None:
             sys.stdout.flush()
     except OSError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), _STDOUT)
+
+
+def check_token_was_written() -> None:
+    """Raise HeroctlError if stdout has discarded output, which may have included a new token."""
+    if _STDOUT in _broken_descriptors:
+        raise HeroctlError(
+            "stdout was closed, so the new token may be lost; it cannot be shown again",
+            hint="create another: heroctl acl token put NAME --replace, or heroctl agent token "
+            "MACHINE --replace; without any token, run this on a node's machine",
+        )
 
 
 def stdout_has_reader() -> bool:

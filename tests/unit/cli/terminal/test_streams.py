@@ -83,6 +83,29 @@ def test_failure_exit_code_survives_a_closed_pipe(jobs: None) -> None:
     assert (done.returncode, done.stderr) == (1, "error: <stdout>: broken pipe\n")
 
 
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        ("acl bootstrap", 1),
+        ("acl reset --yes", 1),
+        ("acl token put operator --replace", 1),
+        ("acl token put operator --replace -o json", 1),
+        ("agent token m1", 1),
+        ("apply --yes -f token.yaml", 1),
+        ("apply --yes -f job.yaml", 0),
+    ],
+)
+def test_token_that_no_one_reads_is_an_error(
+    served: ServedNode, cli: Any, tmp_path: Path, command: str, code: int
+) -> None:
+    if "bootstrap" not in command:
+        assert cli("acl", "bootstrap").code == 0
+    (tmp_path / "token.yaml").write_text("kind: token\nname: ci\npolicies: [operator]\n")
+    (tmp_path / "job.yaml").write_text("kind: job\nname: web\nspec: {}\n")
+    done = shell(f"cd {tmp_path}; exec > >(true); wait $!; heroctl {command}")
+    assert (done.returncode, "the new token may be lost" in done.stderr) == (code, bool(code))
+
+
 def test_full_disk_is_reported_once_with_its_exit_code() -> None:
     done = shell("heroctl version >/dev/full")
     assert (done.returncode, done.stderr) == (1, "error: no space left on device\n")
