@@ -18,6 +18,7 @@ import click
 from heroctl_core.backup.naming.names import parse_archive_name
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.backup.storage.factory import open_storage
+from heroctl_core.backup.storage.s3_errors import needs_mfa_code
 from heroctl_core.base.redaction import redact
 from heroctl_core.config.aws_defaults import AwsDefaults, read_aws_variables
 from heroctl_core.config.destinations import format_destination
@@ -104,7 +105,7 @@ def _choose_route(
     if len(routes) == 1 and not (may_ask or may_hide):
         return routes[0]
     route, error = _try_routes(routes, shell, probe)
-    if may_ask and isinstance(error, StorageDenied):
+    if may_ask and isinstance(error, StorageDenied) and not needs_mfa_code(error):
         output.print_notice(error.message)
         named = ask_for_access_key(named)
         return _choose_route(

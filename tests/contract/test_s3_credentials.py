@@ -13,11 +13,13 @@ from dataclasses import replace
 from hashlib import sha1
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from botocore.credentials import ProcessProvider, SSOProvider
 from botocore.tokens import SSOTokenProvider
 
+from heroctl_cli.main import run
 from heroctl_core.backup.storage import s3_client, s3_credentials, watchdog
 from heroctl_core.backup.storage.s3 import S3Storage
 from heroctl_core.backup.storage.s3_errors import S3RetryPolicy, has_expired_credentials
@@ -279,6 +281,21 @@ def test_mfa_without_a_terminal_does_not_wait_for_stdin(proxy: S3Faults) -> None
     )
 
 
+def test_wrong_mfa_code_is_not_followed_by_a_prompt_for_a_key(
+    proxy: S3Faults,
+    prompts: list[str],
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    write_profiles(MFA_ROLE)
+    proxy.plan_fault("^POST", STS_DENIAL, times=100)
+    monkeypatch.setenv("HEROCTL_DATA_DIR", str(Path.home() / "data"))
+    monkeypatch.setattr(sys, "stdin", Mock(isatty=lambda: True))
+    code = run(["snapshot", "list", "s3://backups/prod/", "--endpoint", proxy.server.endpoint_url])
+    assert (code, len(prompts)) == (StorageDenied.exit_code, 1)
+    assert "new MFA code" in " ".join(capsys.readouterr().err.split())
+
+
 def test_wait_for_an_mfa_code_is_not_the_silence_of_the_destination(
     proxy: S3Faults, prompts: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -372,6 +389,7 @@ def test_credential_process_runs_once_for_all_destinations(proxy: S3Faults, tmp_
         ("echo top-secret", "invalid data"),
         ("""echo '["top-secret"]'""", "invalid data"),
         (build_process_output("X").replace('"X"', "4102444800"), "invalid data"),
+        (build_process_output("soon"), "invalid data"),
         (build_process_output("2020-01-01T00:00:00Z"), "have expired"),
         (
             "mkdir ~/ran 2>/dev/null || { echo the vault is locked >&2; exit 1; }; "
@@ -379,7 +397,7 @@ def test_credential_process_runs_once_for_all_destinations(proxy: S3Faults, tmp_
             "the vault is locked",
         ),
     ],
-    ids=["fails", "no JSON", "no object", "numeric time", "expired", "renewal fails"],
+    ids=["fails", "no JSON", "no object", "numeric time", "no time", "expired", "renewal fails"],
 )
 def test_failure_of_a_credential_process_is_named(
     proxy: S3Faults, script: str, reason: str

@@ -12,7 +12,6 @@ from __future__ import annotations
 import getpass
 import threading
 from contextlib import nullcontext, suppress
-from json import JSONDecodeError
 from typing import Any, Final
 
 from botocore import exceptions as boto
@@ -21,8 +20,8 @@ from botocore.credentials import create_credential_resolver
 from ...base.portable import after_fork_in_child, owns_terminal
 from .watchdog import pause_watchdogs
 
-# botocore does not check the JSON of a credential process or a container agent.
-_INVALID_JSON_ERRORS: Final = (JSONDecodeError, KeyError, AttributeError, TypeError)
+# botocore does not check the output of a credential process or a container agent.
+_INVALID_DATA_ERRORS: Final = (ValueError, KeyError, AttributeError, TypeError)
 
 
 class CredentialFailure(Exception):
@@ -48,7 +47,7 @@ class StandardCredentials:
         try:
             with pause_watchdogs() if owns_terminal() else nullcontext():
                 self._credentials = resolver.load_credentials()
-        except (boto.BotoCoreError, OSError, *_INVALID_JSON_ERRORS) as error:
+        except (boto.BotoCoreError, OSError, *_INVALID_DATA_ERRORS) as error:
             raise CredentialFailure(error) from error
         if self._credentials is None:
             self.is_discarded = True  # The next client must search again.

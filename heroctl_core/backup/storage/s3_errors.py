@@ -224,7 +224,8 @@ def classify_credential_failure(
     elif is_transient:
         hint = "check the network, and whether the provider reports an outage"
         return S3Failure(StorageUnavailable(text, hint=hint), RetryAction.RETRY)
-    error = StorageDenied(text, hint=hint)._with_fault("expired_key" if is_expired else None)
+    error = StorageDenied(text, hint=hint)
+    error._fault = "expired_key" if is_expired else "mfa" if needs_mfa else None
     return S3Failure(error, RetryAction.RENEW)
 
 
@@ -293,6 +294,11 @@ def format_s3_error_response(response: S3ErrorResponse) -> str:
 def has_expired_credentials(error: HeroctlError) -> bool:
     """Check whether a request failed because its credentials have expired."""
     return error._fault == "expired_key"
+
+
+def needs_mfa_code(error: HeroctlError) -> bool:
+    """Check whether a request failed because an MFA code was missing or wrong."""
+    return error._fault == "mfa"
 
 
 def adapt_key_hint(error: HeroctlError) -> None:
