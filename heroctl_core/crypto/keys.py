@@ -49,8 +49,8 @@ _COMMENT_LINE: Final = re.compile(r"^[ \t]*#.*", re.MULTILINE)
 _KIT_TITLE: Final = re.compile(r"\S,[\s>]+key[\s>]+id[\s>]+(\w{16})")
 _KEY_IN_TEXT: Final = re.compile(r"[A-Za-z0-9+/]{43}=")
 _FORMAT_HINT: Final = (
-    "the file must contain a whole recovery kit, or one line such as the output of: "
-    "openssl rand -base64 32"
+    "the file must contain a whole recovery kit, or one line such as the output of: openssl rand "
+    "-base64 32; if it held the key of an existing node, run: heroctl key install KIT"
 )
 
 
