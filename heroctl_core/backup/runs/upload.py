@@ -238,6 +238,8 @@ class SnapshotUploader:
         is_failing = any(known.error for known in copies)
         may_be_write_only = newest.is_unread or (is_failing and self._is_by_operator(archive))
         if may_be_write_only and self._is_read_denied(archive):
+            if not newest.is_unread:
+                log.warning("%s denies s3:GetObject, and now counts as write-only", self.name)
             return Copy(CopyState.OK, started_ms)
         if is_due and self._has_key_to_decrypt(archive):
             with self._measure_phase_duration("open"):
