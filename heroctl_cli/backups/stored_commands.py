@@ -125,7 +125,8 @@ def _list_without_node(config: Config, dest: str) -> ArchiveListJson:
     help="Apply the retention policy to stored backups. Without --yes, only show what would be "
     "deleted and why. A full destination can be pruned although its last upload failed, if its "
     "newest verified backup still downloads intact. With --yes, exits with code 9 if a safety "
-    "check has kept expired snapshots and nothing was deleted at any destination.",
+    "check has kept expired snapshots and nothing was deleted at any destination. Snapshots "
+    "under an object lock are kept without an error.",
 )
 @dest_option
 @click.option(
