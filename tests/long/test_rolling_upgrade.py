@@ -47,6 +47,7 @@ SILENCE_S = 90
 LOCK_PAUSE_S = 120
 COPY_WAIT_S = SILENCE_S + 30
 LOGGED_ALERT = re.compile(r"(?:WARNING|ERROR) +heroctl\.alerts:? (\w+): (.*)")
+RUN_LOST_ON_C = "ended as lost: c, pid "
 COPY_WARNING = "another cluster was running with this destination"
 
 
@@ -301,10 +302,13 @@ def check_old_client_writes(site: RollingSite, *writers: str) -> None:
 def check_alerts(site: RollingSite) -> None:
     """Require that no member has logged an alert, other than those that the setup causes."""
     logs = (each.log_file.read_text() for each in site.machines if each.log_file.exists())
-    alerts = dict(LOGGED_ALERT.findall("".join(logs)))
+    # Machine c stops only when it is killed and replaced, which can cut off a task run.
+    logged = LOGGED_ALERT.findall("".join(logs))
+    is_replaced = "d" in site.nodes
+    alerts = {name: text for name, text in logged if not (is_replaced and RUN_LOST_ON_C in text)}
     # The key is confirmed only after the first start, and one machine may have been replaced.
     alerts.pop("key_not_copied", None)
-    if "d" in site.nodes:
+    if is_replaced:
         alerts.pop("member_joined", None)
     assert alerts == {}
 
