@@ -149,6 +149,8 @@ def test_unexpected_member(site: OperatedSite) -> None:
     site.kit = site.directory / "new.kit"
 
     def install_kit() -> None:
+        # A removed member that connects after the restart causes a warning for ten minutes.
+        stranger.wait_for_exit()
         node.must("key", "install", site.kit)
         node.restart()
         wait(lambda: not node.run("key", "finish", site.kit).returncode, every_s=POLL_S)

@@ -165,6 +165,12 @@ class SiteMachine:
             self._process.wait()
             self._process = None
 
+    def wait_for_exit(self) -> None:
+        """Wait until the server has stopped by itself."""
+        process = self._process
+        assert process is not None
+        wait(lambda: process.poll() is not None, every_s=_POLL_S)
+
     def kill(self) -> None:
         """End the server as a power failure does."""
         if self._process is not None:
