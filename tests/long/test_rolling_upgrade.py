@@ -302,9 +302,9 @@ def check_old_client_writes(site: RollingSite, *writers: str) -> None:
 def check_alerts(site: RollingSite) -> None:
     """Require that no member has logged an alert, other than those that the setup causes."""
     logs = (each.log_file.read_text() for each in site.machines if each.log_file.exists())
-    # Machine c stops only when it is killed and replaced, which can cut off a task run.
     logged = LOGGED_ALERT.findall("".join(logs))
     is_replaced = "d" in site.nodes
+    # Machine c stops only when it is killed and replaced, which can cut off a task run.
     alerts = {name: text for name, text in logged if not (is_replaced and RUN_LOST_ON_C in text)}
     # The key is confirmed only after the first start, and one machine may have been replaced.
     alerts.pop("key_not_copied", None)
