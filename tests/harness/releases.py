@@ -23,7 +23,7 @@ RELEASES = {
     for version in ("0.1.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0")
 }
 # The data and clients of every release are tested, but only this one runs in mixed clusters.
-LATEST = RELEASES["0.10.0"]
+LATEST = RELEASES["0.11.0"]
 
 
 def read_schema(archive: Path) -> int:
