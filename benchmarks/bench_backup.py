@@ -3,6 +3,8 @@
 The state has 100,000 jobs, 20,000 secrets and 7 days of 100 metric series, then a million rows. 16
 threads write across the state before and during snapshots. Event-loop iteration times exclude disk
 waits.
+
+The p99 is that of at least 1,000 consecutive writes during further backups.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Three members back up to a local S3 server over TLS. Each figure is that of the member that used
 most. The options set limits, which need cgroup v1. A step that fails ends the run with a note.
+
+The state is 2,000 rows of 10 kB, and the members have a read-only root and `MALLOC_ARENA_MAX=512`.
+Peaks are sampled. Memory is a member's resident size plus the anonymous memory of its child
+process. The size of the data directory omits unnamed temporary files.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ enough. The busy cluster changes a row every five minutes.
 `recover` is measured on three embedded members, without jumps of the clock: the requests for their
 sign of life in 30 minutes, and all requests from a total loss until the members serve again.
 Needs gcc.
+
+Jumps of the simulated clock cause retries, so the counts, especially of listings, vary by run.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ change within seconds, so each ratio is the median of the ratios of many short r
 
 With `--baseline`, each row has at least five rounds, which also measure a release. Its nodes and
 clients are driven by a second process, which runs this module.
+
+Clients use the leader unless the row names a follower. Each watcher and each lock waiter has its
+own connection. The run takes five to ten minutes, and fails if a member of etcd exits.
 """
 
 from __future__ import annotations

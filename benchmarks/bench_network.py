@@ -3,6 +3,9 @@
 Each situation gets new clusters of three nodes in network namespaces, with TLS on all connections,
 an election timeout of 1 s and a round trip of 30 ms between the nodes. The clusters are nearly
 idle, so they are measured at the same time. This needs root, gcc and strace.
+
+Healthy disks sync instantly. Writes are tried through every node on new connections, with a timeout
+of 0.5 s. etcd's watches and locks use `etcdctl`.
 """
 
 from __future__ import annotations

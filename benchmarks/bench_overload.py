@@ -5,6 +5,9 @@ clients as it served requests per second each want one request per second. They 
 and give up after five seconds, so the load that they really offer is reported too. Useful
 throughput counts the responses that arrive in time, or for watches the delivered events. A lock
 holder with a TTL of 5 s and an agent use the same node. etcd is reached through its JSON gateway.
+
+The loads are lists, watches, lock waiters and writes, each with at most 8,000 clients. The rate
+limit of their token is lifted.
 """
 
 from __future__ import annotations

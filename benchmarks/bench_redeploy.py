@@ -10,6 +10,9 @@ The `new` bucket starts empty, and one of its releases raises an exception in th
 each bucket, one release closes directly after its first write, and the last looks for every
 acknowledged write. Retention deletes in batches, with pauses that count as the end of its work, so
 the second `legacy` start still meets most of the expired change segments.
+
+The service keeps writing until it is refused. Each generated deploy has a claim, a snapshot and two
+change segments.
 """
 
 from __future__ import annotations

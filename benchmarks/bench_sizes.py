@@ -6,6 +6,24 @@ still run, and the exit code is 1. etcd's save and restore of the same rows, and
 any backup, are shown for comparison.
 
 With `--baseline`, only backups and restores run, in rounds that alternate with that release.
+
+The rows are jobs of 100,000 or 1,010 bytes, whose text compresses to three quarters. They are
+stored directly as the Raft snapshot of one node, or of two with `--limits`, where the new follower
+stays as the third. A peak is the resident memory of the fullest machine, which is a node with its
+child processes, or a command. An election, a failed write or a timeout fails an operation.
+
+A start ends with a write that every member has applied. The follower joins under 100 writes a
+second, until it votes and has caught up. The slow link is a proxy without delay or loss. The kernel
+counts disk writes, from the end of one compaction to the end of another.
+
+Each backup and restore starts on a quiet node, and its caller is timed. The backup run is the
+cluster's second, which unlike the first does not wait for a download of its copy. It ends with its
+verified copy in a local directory, and backups are otherwise off.
+
+Both restores save a safety copy, and replace a state that differs from the snapshot in one job.
+The node restarts before an online restore, so that it has not verified the archive yet. The Raft
+snapshot after that restore is not awaited. Afterwards, each node's jobs are counted, and about 50
+are compared.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 The bucket is that of `bench_repository`, behind a proxy that delays listings. After the restore,
 the snapshots of the last `--days` are deleted, so that all their segments follow the newest
 snapshot. Finally the proxy stops responding to listings.
+
+Only the last segments have content, which is why the restore comes first. The confirmation and two
+flushes are timed, and the longest time without output is recorded. Once listings fail, the figures
+show how soon `backup flush` and `snapshot list` give up.
 """
 
 from __future__ import annotations

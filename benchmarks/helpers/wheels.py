@@ -1,6 +1,7 @@
 """Install the wheel of a source tree, unless it is already installed.
 
-uv rebuilds a directory on every install, so a hash of the sources is kept beside the result.
+uv rebuilds a directory on every install, so a hash of the sources is kept beside the result, in
+the directory `wheels` of the virtual environment.
 `python -m benchmarks.helpers.wheels` installs this checkout and prints the directory to import.
 """
 

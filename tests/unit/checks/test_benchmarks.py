@@ -19,7 +19,7 @@ REQUIRED = {
 
 
 def test_required_benchmarks_exist() -> None:
-    """Each goal of benchmarks/README.md has a benchmark that measures it."""
+    """These measure the project's goals, which `scripts/bench NAME` prints."""
     assert set(NAMES) >= REQUIRED
 
 
