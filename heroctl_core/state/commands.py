@@ -1,8 +1,24 @@
 """The catalog commands that the Raft log can carry, each as a frozen dataclass.
 
-The body of a command is the list of its fields in order, so new fields must be added at the end
-(docs/internals/architecture.md lists the steps). `expect` is the revision that the row must have,
-0 if the row must not exist, or None for no check.
+The body of a command is the list of its fields in order, so new fields must be added at the end.
+`expect` is the revision that the row must have, 0 if the row must not exist, or None for no check.
+
+To add a field to jobs:
+
+1. Append it to `PutJob` with a default, and name it with the next schema in `added_fields`. Omit it
+   in `to_operation` while it has its default, or no job could be written until every voter is
+   upgraded.
+2. Accept both bodies in state/rules.py and state/validation.py, also inside a transaction, where
+   `_find_operation_version` in state/compatibility.py must tell them apart. An old body must
+   produce the old row, byte for byte.
+3. Old rows do not have the field: add it to `optional_fields` in kinds.py, and handle its absence
+   in state/versions.py.
+4. Extend `Job`, `put_command` and `put` in catalogue/resources/jobs.py, and `put_job` in
+   server/resources.py. OpenAPI, `apply` and transactions follow from that.
+5. Extend tests/harness/samples/command_strategies.py and tests/harness/samples/example_commands.py.
+
+tests/unit/state/test_compatibility.py fails if a released write changes its schema, or if a new one
+claims a released schema.
 """
 
 from __future__ import annotations

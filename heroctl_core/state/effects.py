@@ -4,6 +4,10 @@ A call runs on one node, against rows that may change before its command is appl
 therefore names what the call read, and has no effect if any of that differs. Values are compared
 instead of revisions, so the result is the same as if the call had run at its place in the log,
 even if a restore came in between.
+
+If a condition fails, the node runs the call again with the same request id. Refusals and exceptions
+go through the log too, because a resent attempt could otherwise commit after its caller was
+refused.
 """
 
 from __future__ import annotations

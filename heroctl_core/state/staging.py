@@ -6,6 +6,13 @@ snapshots, so that a lagging node receives them, but not in backup archives.
 
 The swap also replaces the keyring, so a secret that was sealed with the previous one in the
 meantime is rejected with `conflict`.
+
+The final command carries the fingerprints of the staged rows, which must match. If the operator
+confirmed a displayed plan, it also carries those of the live rows, so a concurrent write rejects
+it.
+
+A staged row shares its memory with an equal live row, and on the receiving node with the archive's
+row (sharing.py). A node therefore holds two states at most, and only if every row differs.
 """
 
 from __future__ import annotations

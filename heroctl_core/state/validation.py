@@ -6,6 +6,8 @@ that only enforce a convention, belong to the rules. The rules must also refuse 
 refused here, because the log may hold commands that an older release proposed unchecked.
 
 Error messages name the field and the type of the value, never the value, which may be a secret.
+
+The leader checks each command again. A command that fails leaves no log entry or audit record.
 """
 
 from __future__ import annotations

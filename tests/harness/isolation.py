@@ -1,4 +1,11 @@
-"""Collect every read of a state machine that a thread other than the apply thread may make."""
+"""Collect every read of a state machine that a thread other than the apply thread may make.
+
+tests/property/test_isolation.py checks that these reads are unchanged after each table write inside
+any command. tests/unit/state/test_isolation.py repeats that at every line of a command, and
+interrupts a read at every bytecode. tests/e2e/library/test_isolation.py runs real reader threads
+against rejected transactions, fenced writes and policy changes, with a switch interval of one
+microsecond.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,10 @@ A joining member would otherwise answer as an empty cluster, and a restarted one
 while it replays its log. The decision is published as `StateMachine.is_incomplete`, which
 catalogue/reads.py enforces. For a node without a cluster, `GenerationActions.may_found_cluster`
 decides.
+
+The state is complete once the node's log names it as a member and the node has applied what was
+committed by then, or once it has caught up with a leader. A restarted member therefore needs only
+its own disk, even while it is suspended. The status, metrics and alerts read whatever the node has.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ HeroCtl uses its own frames: `inst` carries a chunk and the snapshot's full iden
 acknowledges the bytes received. The receiver verifies and decodes the snapshot in the background
 before it replaces the log, and responds to the leader only once that is durable. It never responds
 after a failure.
+
+The follower keeps its old state until the new one is verified, and the two share the memory of
+their equal rows. The leader verifies the file's checksum while it sends it. If the file is corrupt,
+truncated or unreadable, the leader writes a new snapshot from memory and sends that.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ with a wrong clock neither moves state time as leader nor schedules work for the
 The leader's clock affects state time only within fixed bounds, because a forward jump would be
 permanent: tokens would expire and retries would be rejected until real time caught up. State time
 must not stand still while it is ahead either, or old and new events could not be told apart.
+
+A node stamps its request ids with state time, not with its own clock. Otherwise evicting the ids of
+a node that is a day ahead would expire every other node's requests.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The leader periodically appends a check entry that changes nothing. Each node that applies it sends
 the fingerprints of its state to every member. A majority of voters decides which state is correct.
 The leader does not, because it may be the one that diverged, and then all followers would stop.
+
+`apply` updates fingerprints incrementally, so a bit flip in memory is detected when the row is next
+written or the next Raft snapshot is verified.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A stalled leader hears nothing, so real time would blame others for its own stall. If it restarted
 their timeouts after each stall instead, a leader that stalls regularly would never notice a death.
+
+Leases and machines get a new clock in each term, because only the leader hears from them. A
+machine's `seen_ms` stays in real time. So do the queues of lock waiters, because a waiter that was
+dropped regains its place with its next report.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Heartbeats and responses queue behind a frame that is still in transit. Its arriving bytes only
 delay timeouts. They acknowledge nothing, so they confirm no write, read or lock renewal.
+
+A frame that is still arriving excuses up to three election timeouts of silence.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Notice when a disk that the log has filled has free space again."""
+"""Notice when a disk that the log has filled has free space again.
+
+Term and vote are written in the middle of pysyncobj's work, so a node cannot continue after a write
+has failed. It closes its log as if power had failed, and reopens it when there is space.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 The index is otherwise stored only with the next entry. After a crash, a node without a leader would
 not know that its last entries were committed, and its stale reads would go back to earlier values.
+
+The index is also stored when the node stops. With one voter, every durable entry is committed.
 """
 
 from __future__ import annotations

@@ -6,7 +6,8 @@ r"""The format and creation of the log's segment files.
 
 The first frame holds a single checkpoint record, which allows older segments to be deleted. A
 segment is created as NAME.new, zero-filled, synced and then renamed, so a file with its final name
-is always complete. Only the last frame of the last segment can be torn.
+is always complete. Only the last frame of the last segment can be torn, and startup syncs that
+segment.
 """
 
 from __future__ import annotations

@@ -7,6 +7,13 @@ Extensions, which each node also lists in its hello, are handled in a similar wa
 
 A member that is down must not block the majority. One that this node has never met is therefore
 assumed to run the previous release, and its extensions matter only if it has to run a call itself.
+
+A member that is even older stops at the first command that it does not know, until it is upgraded.
+
+Only the first write of an extension's version is checked against the voters that register an older
+one, and those that are down are ignored if the other voters are a quorum. If such a member returns
+with the older version, it stores the new rows from the log, but cannot use them. A Raft snapshot
+that contains them stops it until it is upgraded.
 """
 
 from __future__ import annotations

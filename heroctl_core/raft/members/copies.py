@@ -2,6 +2,9 @@
 
 Peers refuse both processes of one member id, because choosing one could create two quorums. A copy
 must therefore stop before it contacts them, or it would take its original's vote away.
+
+A member that starts at a new address first probes its recorded one. A copy that cannot reach its
+original starts, and disrupts the original.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The liveness and status of the cluster's members, as seen by one node."""
+"""The liveness and status of the cluster's members, as seen by one node.
+
+Modes, status tables, metrics and alerts all use the liveness that `get_live_members` defines.
+"""
 
 from __future__ import annotations
 

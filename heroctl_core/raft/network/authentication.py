@@ -12,6 +12,9 @@ to be closed with a reason (docs/internals/raft.md). This module is pure.
 
 During a key change the two sides may present different keys, and each proves its own. A hello also
 carries proofs of newer keys that its sender has installed. They are only evidence for the change.
+
+Incoming connections never advance a node to a newer key, because a probe may present any key. Only
+a node that has never met its cluster steps back to the previous one.
 """
 
 from __future__ import annotations

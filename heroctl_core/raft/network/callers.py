@@ -2,6 +2,10 @@
 
 The members of a cluster keep dialing a lost member twice a second. That is the only trace of the
 cluster that a machine has after losing its disk.
+
+If one connects, a node without peers refuses to create a cluster, and shows the command that
+rejoins. This cannot detect members that are stopped or unreachable, or that know the machine under
+another address.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ Nodes propose the payload of a call that is large or reads `stamp.revision`. The
 commands back, applies its whole log, and runs the call on another thread. If the effects commit,
 they follow exactly that log, so the call has seen its true revision. Heartbeats, reads and lock
 renewals continue in the meantime.
+
+The leader gives up a run after 5 s, and refuses these calls while HUNG_RUNS_MAX such runs still
+hang. Effects that exceed one entry are staged first (state/staged_changes.py), in commands that
+take no revision.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Every write has a reply that is guaranteed to complete. The reply is looked up b
 the command is applied locally, regardless of which leader appended it. A write made through a
 follower is therefore visible there when its caller is notified, and a caller never receives another
 entry's outcome (row 10 of docs/internals/pysyncobj.md).
+
+A sent write ends as `OutcomeUnknown` only when the quorum is lost, an installed Raft snapshot skips
+over it, the node stops, or its deadline passes.
 """
 
 from __future__ import annotations
@@ -33,7 +36,8 @@ class PendingWrite:
     Attributes:
         sent: The number of copies that may be in some log.
         queued: Whether the write is waiting to be sent.
-        ended: Whether the outcome is known. The caller may not have been notified yet.
+        ended: Whether the outcome is known. The caller may not have been notified yet, so code that
+            fails pending writes must skip this one.
         failure: The exception that this write, an extension call, raised on the leader.
     """
 

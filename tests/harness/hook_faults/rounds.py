@@ -1,4 +1,8 @@
-"""The rounds of faults, and the run of one seed. The cluster settles after each round."""
+"""The rounds of faults, and the run of one seed. The cluster settles after each round.
+
+A round holds a save or a load at a chosen step, and then restores, forces a bootstrap, kills a
+member or empties a disk. tests/long/test_hook_faults.py runs every round, and random orders.
+"""
 
 from __future__ import annotations
 

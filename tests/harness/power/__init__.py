@@ -8,6 +8,10 @@ rules:
 2. At any earlier instant, the user has the old or the new state. The node starts, or prints a
    command that works.
 
+On each state, the test starts the node, runs any `chown` command that the node prints, and repeats
+the interrupted command. The system tier checks a seeded sample of the states, which includes the
+worst one after each reported success. The thresholds of compaction are lowered.
+
 | Module | Job |
 |---|---|
 | `recorder` | Runs commands under strace |

@@ -3,6 +3,8 @@
 Given the same evidence, status, flush, timeline, verify, self-repair and restore must name the same
 last restorable revision. A listing shows deleted and empty objects, and with the cluster's records
 also a truncated snapshot. Other damage is known only after something has read the object.
+
+Each cluster has only one node.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Draw a random history of one production cluster, its recoveries and its rivals.
 
-The model (docs/internals/testing.md) leaves out what the stored objects cannot decide:
+The model leaves out what the stored objects cannot decide:
 
 - A rehearsal before production has stored another change, or, if the rehearsal recorded nothing,
   one over five minutes later. In that window, only the running cluster is asked.

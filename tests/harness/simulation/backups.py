@@ -3,6 +3,8 @@
 The result must be the right state or a refusal. An earlier state passes only if the right one
 cannot be rebuilt from what is stored, and nothing stored shows the later writes. A refusal fails
 the seed if nothing in the history justifies it.
+
+Raft and the uploads are imitated. backup_history.py lists the histories that are left out.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ The operator does only what HeroCtl prints. Each violation starts with the prope
 - "wrong state": after a restore and its snapshot, `--latest` selects the restored cluster.
 - "silent loss": a stored write is lost only if a plan or an alert showed that.
 - "two clusters": of two rival recoveries, at most one is confirmed and unpaused.
+
+Each cluster has only one node.
 """
 
 from __future__ import annotations

@@ -22,6 +22,10 @@ down while the members change (tests/harness/simulation/majority.py). `--recover
 recover-...` destroy and copy clusters that recover by themselves
 (tests/harness/simulation/auto_recovery/world.py). `--joins` and `--without join-...` replace the
 disks of such a cluster one after another (tests/harness/simulation/joins.py).
+
+The tests use fixed seeds, and the nightly workflow runs every simulation with new ones. Seeds that
+once failed stay in tests/simulation/recorded_seeds.txt. A thorough run has 2,000 seeds. Give
+`--majority` 4,000, because its even seeds have three founders and its odd seeds five.
 """
 
 from __future__ import annotations

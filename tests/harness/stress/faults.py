@@ -7,6 +7,14 @@ every list shows one revision, every call finishes by its deadline, no node exit
 every node and kind of caller is served again after each fault. The checks in trust/ add that
 reported ages are true, watches continue, and revoked tokens cannot write. The seed determines the
 order of the faults, but not the timing.
+
+The five nodes run behind proxies. Some are servers, and the others are services that embed a node.
+Clock jumps and hanging disks need gcc, and full disks need root. fault_kinds.py defines the faults.
+
+`Client`, `AsyncClient` and embedded callers make transactions with expectations, transactions that
+are rejected after their first writes, gets and lists. Their combined history is checked, including
+calls whose outcome is unknown. A stale read may be old, but must show committed rows. A call's
+deadline does not count the time in which its node is paused or its disk hangs.
 """
 
 from __future__ import annotations

@@ -1,6 +1,11 @@
 """What is recorded, and what each state must then hold.
 
 A scenario prepares a machine, records some commands on it, and returns a `Recording`.
+
+The scenarios cover a first `open` and its writes, compaction, `snapshot save`, backups and
+retention in a directory, the offline restore, `--force-bootstrap`, `recover`, `init`, `join`,
+`tls`, `acl reset`, the key change and snapshot hooks. Root also runs the commands on the
+directories of a service.
 """
 
 from __future__ import annotations

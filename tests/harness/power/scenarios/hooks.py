@@ -3,6 +3,11 @@
 In each, the program then adds the order "later" and closes, which saves again. A start must not
 undo that order. The file is a SQLite database with the manual's functions, or a plain file, which
 a power failure can leave half loaded.
+
+The power fails during a save, and during the loads after an online restore, an offline restore and
+a failed load. The service's file must be whole, an acknowledged save must be stored, and an
+interrupted load must be repeated. The replaced data must still be in `hooks/replaced-NAME/`, where
+the next start may overwrite only the file `retry`.
 """
 
 from __future__ import annotations
