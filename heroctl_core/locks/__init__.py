@@ -22,8 +22,11 @@ A contended lock
 
 If renewals fail, the holder stops trusting the lock after 80% of its TTL, counted from when it sent
 the last confirmed one (`locks/lock.py`, `is_held`). The leader frees it only after the whole TTL
-(`raft/leases/manager.py`, `expire_leases`). A holder can still be paused just after a check, so
-only the fencing token protects its writes.
+(`raft/leases/manager.py`, `expire_leases`). The holder's clock keeps counting during a suspend. A
+holder can still be paused just after a check, so only the fencing token protects its writes.
+
+A leader that stalls frees a dead holder's lock later (`raft/health/listening.py`). With a stall of
+2 s in every ten, a lock of 15 s is free after about 19 s.
 
 Semaphores, leader election (`locks/election.py`) and groups (`locks/groups.py`) are built on locks.
 `locks/shutdown.py` stops the work that runs under them when a node or client closes.

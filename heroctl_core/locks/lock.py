@@ -19,7 +19,9 @@ from ..values.rows import HeldLock
 # The fraction of the TTL for which the holder trusts the lock, counted from when it sent the last
 # renewal. Clock rates differ, and the leader starts counting later.
 USABLE_TTL_FRACTION: Final = 0.8
-RENEWALS_PER_TTL: Final = 5  # Three of these renewals may be lost without losing the lock.
+# Three of these renewals may be lost, so a lock survives an outage of 60% of its TTL. A failover
+# can take eight election timeouts, which is why a TTL should be 15 times that timeout.
+RENEWALS_PER_TTL: Final = 5
 
 log = logging.getLogger("heroctl.locks")
 

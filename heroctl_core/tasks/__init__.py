@@ -12,7 +12,9 @@ A scheduled run
    for its lock (`locks/election.py`).
 2. The holder checks for a due run about once a second (`tasks/runner.py`, `run_while_held`). If one
    may be due, it renews the lock, so that it claims nothing during an outage. It then asks a node,
-   in the same process or over HTTP (`catalogue/coordination/tasks.py`, `_claim`).
+   in the same process or over HTTP (`catalogue/coordination/tasks.py`, `_claim`). A client that may
+   not `read` the task cannot watch it and must poll, so manual runs and retries can start a few
+   seconds late (`client/idle_tasks.py`).
 3. A pure function returns the record with the due run marked as running, or as missed if it is too
    late (`tasks/scheduling.py`, `claim_next_run`). Several overdue times become one run.
 4. The node proposes that record. The state machine accepts it only if the stored record and the

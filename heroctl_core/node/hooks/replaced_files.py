@@ -1,4 +1,7 @@
-"""Keep the data that a load replaces, in DATA_DIR/hooks/replaced-NAME/."""
+"""Keep the data that a load replaces, in DATA_DIR/hooks/replaced-NAME/.
+
+If the file cannot be written, the load fails, because it would destroy the only copy.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@
 because the program is not ready, and before `after_restore` has finished, because it would write
 the old data over the restored rows. It is also skipped once `close` has waited for the user's
 tasks, because the node may refuse writes, and the program may have closed what the hook uses.
+The failure of a call that had already begun is then ignored. With `recover`, `open` waits for the
+first snapshot, which is therefore taken without the hook. A skipped hook leaves the rows as they
+are, and a manual save warns.
 """
 
 from __future__ import annotations

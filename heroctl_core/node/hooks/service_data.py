@@ -1,4 +1,9 @@
-"""The data of all of a node's `SnapshotHooks`, for snapshots, restores, `open` and `close`."""
+"""The data of all of a node's `SnapshotHooks`, for snapshots, restores, `open` and `close`.
+
+A failed save does not fail a snapshot or a flush, because the rows are still stored. Its cause is
+in `Snapshot.warning`, and in the `warning` of a backup run that was requested from the leader. A
+flush logs it.
+"""
 
 from __future__ import annotations
 

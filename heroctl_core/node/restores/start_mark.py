@@ -4,6 +4,10 @@ A sole node (one without peers or other members) that has started empty has noth
 do not have. Its sign says so, and an empty successor may then replace it without an operator. The
 mark ends for good with the first write, or when `Handover` ends it. `recovery/automatic/rules.py`
 has the successor's rules.
+
+If a very first start runs twice at the same moment, each run can store a snapshot of its own
+cluster. Later starts then report "archives of 2 clusters", until the operator deletes the snapshot
+of the run that failed. Its name contains the cluster's id.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Let `connect` wait until the node's process has loaded the service's own data."""
+"""Let `connect` wait until the node's process has loaded the service's own data.
+
+`connect` does not wait for the load without a quorum, with `wait_s=0`, or if an automatic recovery
+takes longer than `wait_s`, as one after a crash does.
+"""
 
 from __future__ import annotations
 

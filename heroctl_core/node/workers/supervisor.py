@@ -2,6 +2,8 @@
 
 Every worker supervises the node, because any of them may exit at any time. They need no agreement:
 if several start a process concurrently, all but one of those find the node's lock taken and exit.
+If a failed deploy has deleted the new node's virtual environment, the remaining workers start a
+node from their own.
 """
 
 from __future__ import annotations
