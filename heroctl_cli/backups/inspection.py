@@ -38,7 +38,11 @@ _EXIT_CODES: Final = {  # The first of these kinds that occurs determines the ex
 
 
 @click.command(
-    "timeline", help=f"Show which times and revisions can be restored. {url_source.URL_HELP}"
+    "timeline",
+    help="Show which times and revisions can be restored. Exits with code 10 if something is "
+    f"unreadable or known to be damaged, but not for a missing key. {url_source.URL_HELP} If "
+    "the recorded access key, region or proxy fails, your shell's AWS settings are tried at the "
+    "same endpoint. If the store has moved, pass --endpoint.",
 )
 @dest_option
 @local.key_file_option
@@ -64,7 +68,12 @@ def show_timelines(
 
 
 @click.command(
-    "verify", help=f"Verify every stored backup object and check for gaps. {url_source.URL_HELP}"
+    "verify",
+    help="Verify every stored backup object and check for gaps. Exits with code 7 for damage or a "
+    "gap, 8 if no key matches, and 10 if a read fails. It can miss a deleted older snapshot, "
+    f"which heroctl snapshot list shows as missing. {url_source.URL_HELP} Without a running "
+    "cluster, it can miss the loss of the oldest or newest changes, so compare the timelines of "
+    "your destinations.",
 )
 @dest_option
 @local.key_file_option

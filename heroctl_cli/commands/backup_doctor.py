@@ -18,7 +18,12 @@ if TYPE_CHECKING:
     from heroctl_core.responses.backups import DiagnosisJson
 
 
-@click.command("doctor", help="Check the cluster keys, destinations, disk and schedule.")
+@click.command(
+    "doctor",
+    help="Check the cluster keys, destinations, disk and schedule. Writes and deletes a 1 MiB "
+    "object at each destination. With automatic recovery, it replays the latest backup, which "
+    "needs memory for a second copy of the state. Exits with code 1 if a check fails.",
+)
 @click.option(
     "--config",
     "path",

@@ -2,6 +2,18 @@
 
 `bucket_routes.py` puts the possible settings in order, and this module takes the first that work.
 If none do, it returns the best ones, so that the command's own request reports the cause.
+
+The shell's AWS settings may name another endpoint than the recorded one. Commands that report on a
+whole destination read only the recorded one, and warn. The shell's endpoint is also used:
+
+- by `recover --data-dir`, which reads both, because the backups may have moved since the kit;
+- for a snapshot's URL that fails at an endpoint that neither server.yaml nor the shared
+  configuration names;
+- if a server took its endpoint from its own AWS settings, and the bucket cannot be listed there.
+
+A store other than AWS may reject the region that a node took from AWS_REGION. `heroctl key kit`
+records us-east-1 if only that works. If the store is unreachable, the kit records the node's
+region, and a recovery tries both.
 """
 
 from __future__ import annotations

@@ -55,4 +55,15 @@ Two rules elsewhere keep a rival history from arising. A restored cluster does n
 work until it is confirmed (`catalogue/records/active_leader.py`). With `recover`, a node without
 peers stops uploading when it sees that another node has replaced it
 (`node/restores/sign_destination.py`).
+
+The leader looks for a collision before each backup run and snapshot upload, after an election, and
+hourly. A junk file causes no collision or missed write, because the node authenticates it. But if
+the node cannot read or decrypt an object, it trusts the name. Detection has these further limits:
+
+- A cluster whose claim was overridden does not notice while it runs unpaused, or cannot list the
+  destination.
+- A conflict is visible only while a backup that the real cluster stored after the copy's restore
+  still exists.
+- If the clock was behind the backups during `--accept-older`, a restore does not notice a later
+  rollback to a revision that was given up.
 """

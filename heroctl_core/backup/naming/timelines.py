@@ -21,6 +21,7 @@ for the operator to decide. `select_timeline` applies these rules to a `StateQue
 5. `find_surviving_timelines` drops those that have ended. One is *replaced* if another recorded it
    as given up, after a restore or `--accept-older`, and it has not grown since. Without a record,
    as after a forced bootstrap, it is *superseded* if it stopped when a later one started.
+   That test allows `TAKEOVER_GRACE_MS` of overlap, and wrong clocks can mislead it.
 6. `break_timeline_tie` prefers an ancestor of the running cluster or, for a past target, of the
    latest state. Exactly one timeline must remain.
 7. `find_rival_timelines_without_snapshots` lets change segments alone cause a conflict. Otherwise a

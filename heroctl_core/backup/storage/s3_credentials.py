@@ -56,6 +56,7 @@ class StandardCredentials:
             self._credentials.get_frozen_credentials = self._fetch_or_raise
         is_role = getattr(self._credentials, "method", "").startswith("assume-role")
         has_mfa = any("mfa_serial" in each for each in core.full_config["profiles"].values())
+        # With MFA, the first destination chooses the region for all, so that one code is enough.
         self.region = region if is_role and not has_mfa else None  # None suits every region.
 
     def load_credentials(self) -> Any:

@@ -104,7 +104,8 @@ def use_standard_credentials(
     """Give a session the process's standard AWS credentials, for a bucket in `region`.
 
     Without a region, botocore would ask the global STS endpoint, whose tokens newer regions refuse.
-    Names such as `auto` belong to other stores, and have no STS endpoint.
+    Names such as `auto` belong to other stores, and have no STS endpoint. In that case, STS is
+    asked in AWS_DEFAULT_REGION, the profile's region, AWS_REGION or us-east-1, in that order.
     """
     partitions = session.get_available_partitions()
     known = {name for each in partitions for name in session.get_available_regions("s3", each)}

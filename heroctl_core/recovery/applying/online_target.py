@@ -3,6 +3,8 @@
 An online restore goes through Raft as staged rows and one commit entry. The cluster keeps serving
 reads and writes, and every node switches to the rows at the same entry. The generation, cluster id
 and members do not change.
+
+Only one online restore runs at a time. The cluster discards one that stalls for `ABANDONED_MS`.
 """
 
 from __future__ import annotations

@@ -123,6 +123,10 @@ A deploy can itself be interrupted:
 - A snapshot without a sign, or a change segment without a snapshot, would need an operator. While
   a node marks its sign, it therefore uploads the sign first, and holds back its change segments
   (`node/restores/sign_writer.py`, `wait_until_unmarked`).
+- A node that is stopped just after its recovery waits only 7 s for its first snapshot. If that
+  upload takes longer and the disk is discarded, the next start can need an operator.
+- A very first start that is killed between its uploads to two destinations can leave a directory
+  without a snapshot. That looks like an unmounted disk, so the next start needs an operator.
 - In a quick rolling deploy, the old cluster may end before it has added a joining node. After 10 s
   without a leader or a peer that has a quorum (ten election timeouts, if that is longer), the node
   becomes empty again under a new member id, even if it has restarted meanwhile. It never does so

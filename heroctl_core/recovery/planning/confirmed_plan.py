@@ -1,4 +1,7 @@
-"""Check that a restore still has the effect that the operator confirmed."""
+"""Check that a restore still has the effect that the operator confirmed.
+
+Changes to metrics, locks, and the status of jobs and nodes do not invalidate a plan.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Parse the time of a point-in-time recovery. Pure, except that it reads the local time zone."""
+"""Parse the time of a point-in-time recovery. Pure, except that it reads the local time zone.
+
+A time before the oldest snapshot is later refused, and a future time selects the newest state with
+a warning. A relative time moves, so only the absolute time that a dry run prints repeats that run.
+With a past target, the warning that a newer state exists appears only in the JSON output.
+"""
 
 from __future__ import annotations
 

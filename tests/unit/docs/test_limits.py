@@ -124,10 +124,11 @@ def test_one_token_gets_the_documented_number_of_locks() -> None:
     assert parse_figures(read_paragraph("One token can use")) == [share]
 
 
-def test_limits_on_the_backups_page_match_the_code() -> None:
+def test_limits_on_the_backups_pages_match_the_code() -> None:
     page = (ROOT / "docs/how-to/backups.md").read_text(encoding="utf-8")
+    reference = (ROOT / "docs/reference/backups.md").read_text(encoding="utf-8")
     rounds_per_day = UNITS["days"] / read_constant("backup.repair.verification.READ_INTERVAL_S")
-    assert parse_figures(read_paragraph("The verification reads at most", page)) == [
+    assert parse_figures(read_paragraph("The verification reads at most", reference)) == [
         rounds_per_day * read_constant("backup.repair.verification.ROUND_REQUESTS"),
         rounds_per_day * read_constant("backup.repair.verification.ROUND_BYTES"),
     ]
