@@ -55,7 +55,7 @@ def find_document_files(root: Path) -> Iterator[Path | SkippedPath]:
     """Yield each file under `root` once, following symbolic links.
 
     Raises:
-        ConfigError: A directory or an entry cannot be read, or the symbolic links form a loop.
+        ConfigError: The symbolic links form a loop.
     """
     return _walk_directory(root, {_get_file_identity(root.stat()): root}, set())
 
@@ -66,7 +66,8 @@ def _walk_directory(
     try:
         paths = sorted(directory.iterdir())
     except OSError as error:
-        raise ConfigError(f"{directory}: {_describe_os_error(error)}") from error
+        yield SkippedPath(str(directory), _describe_os_error(error))
+        return
     if not paths:  # This may be an uninitialized submodule or an unmounted file system.
         yield SkippedPath(str(directory), "empty directory")
     for path in paths:
@@ -77,8 +78,6 @@ def _walk_directory(
         except OSError as error:
             if error.errno == errno.ELOOP:
                 raise ConfigError(f"{path}: symbolic link loop") from error
-            if error.errno not in (errno.ENOENT, errno.ENOTDIR):  # These mean a dangling link.
-                raise ConfigError(f"{path}: {_describe_os_error(error)}") from error
             yield SkippedPath(str(path), _describe_os_error(error))
             continue
         identity = _get_file_identity(status)

@@ -73,7 +73,7 @@ def test_symlink_loop_is_an_error(cli: Callable[..., Any], shop: Path) -> None:
 
 @pytest.mark.parametrize("command", [("apply",), ("job", "put")])
 @pytest.mark.parametrize(("call", "name"), [("iterdir", "deep"), ("stat", "deep/cart.yaml")])
-def test_unreadable_subdirectory_is_an_error(
+def test_unreadable_subdirectory_is_named_and_skipped(
     cli: Callable[..., Any],
     served: ServedNode,
     shop: Path,
@@ -92,8 +92,8 @@ def test_unreadable_subdirectory_is_an_error(
     (shop / "new.yaml").write_text(JOB.format("new"))
     monkeypatch.setattr(Path, call, deny)  # Root can read any directory, whatever its mode.
     done = cli(*command, "-f", shop)
-    assert (done.code, done.err) == (2, f"error: {shop}/{name}: permission denied\n")
-    assert list_job_names(served) == ["cart", "web"]
+    assert done.code == 0 and f"1 skipped: {shop}/{name} (permission denied)" in done.err
+    assert list_job_names(served) == ["cart", "new", "web"]
 
 
 def test_lost_and_found_of_a_volume_is_not_read(cli, served, shop):
