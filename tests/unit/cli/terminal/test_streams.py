@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pty
+import socket
 import subprocess
 import sys
 import time
@@ -104,6 +105,22 @@ def test_token_that_no_one_reads_is_an_error(
     (tmp_path / "job.yaml").write_text("kind: job\nname: web\nspec: {}\n")
     done = shell(f"cd {tmp_path}; exec > >(true); wait $!; heroctl {command}")
     assert (done.returncode, "the new token may be lost" in done.stderr) == (code, bool(code))
+
+
+def test_apply_prints_nothing_after_the_write_with_the_token(
+    served: ServedNode, cli: Any, tmp_path: Path
+) -> None:
+    """A reader such as `head -1` exits after the token, so a further write could fail."""
+    assert cli("acl", "bootstrap").code == 0
+    document = tmp_path / "token.yaml"
+    document.write_text("kind: token\nname: ci\npolicies: [operator]\n")
+    reader, writer = socket.socketpair(type=socket.SOCK_DGRAM)  # Each write stays a message.
+    with reader, writer:
+        command = [*HEROCTL.split(), "apply", "--yes", "-f", document]
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+        subprocess.run(command, stdout=writer, env=environment, check=True)
+        token, *summary = reader.recv(4096).decode().splitlines()
+    assert token.startswith("token ci: ") and summary == ["created: 1 token"]
 
 
 def test_full_disk_is_reported_once_with_its_exit_code() -> None:
