@@ -273,6 +273,8 @@ def _parse_credential_line(line: str, location: str) -> tuple[str, str]:
         return "", ""
     name = entry[1].upper()
     match = _CREDENTIAL_VALUE.fullmatch(entry[2])
+    if match is None and entry[2].startswith(("#", ";")):
+        return "", ""  # The line has a comment, but no value.
     value = entry[2] if match is None else match[2] or match[3] or ""
     if problem := find_character_error(value):
         hint = "copy it again without typographic or invisible characters"

@@ -293,6 +293,15 @@ def owns_terminal() -> bool:
     return False
 
 
+def wait_for_piped_input(timeout_s: float) -> bool:
+    """Check whether this process has no terminal, and its stdin becomes readable in time."""
+    if IS_WINDOWS:
+        return False
+    with suppress(OSError), Path("/dev/tty").open("rb", buffering=0):
+        return False
+    return bool(select.select([0], [], [], timeout_s)[0])
+
+
 def after_fork_in_child(callback: Callable[[], object]) -> None:
     """Call `callback` in every forked child. Windows has no fork."""
     if not IS_WINDOWS:

@@ -259,26 +259,37 @@ def test_wrong_mfa_code_is_reported_until_a_reload_asks_again(
     assert find_token_in_use(proxy, open_bucket(proxy)) == "first"
 
 
-def test_mfa_without_a_terminal_does_not_wait_for_stdin(proxy: S3Faults) -> None:
-    write_profiles(MFA_ROLE)
+def list_without_a_terminal(proxy: S3Faults, **stdin: Any) -> subprocess.CompletedProcess[str]:
     command = [Path(sys.executable).with_name("heroctl"), "snapshot", "list", "s3://backups/prod/"]
-    command += ["--endpoint", proxy.server.endpoint_url]
+    return subprocess.run(
+        [*command, "--endpoint", proxy.server.endpoint_url],
+        env={**os.environ, "HEROCTL_DATA_DIR": str(Path.home() / "data")},
+        capture_output=True,
+        text=True,
+        start_new_session=True,
+        timeout=DEADLINE_S,
+        check=False,
+        **stdin,
+    )
+
+
+def test_mfa_without_a_terminal_gives_up_on_a_silent_stdin(proxy: S3Faults) -> None:
+    write_profiles(MFA_ROLE)
     silent_input, writer = os.pipe()
     with open(silent_input, "rb") as stdin, open(writer, "wb"):
-        done = subprocess.run(
-            command,
-            stdin=stdin,
-            env={**os.environ, "HEROCTL_DATA_DIR": str(Path.home() / "data")},
-            capture_output=True,
-            text=True,
-            start_new_session=True,
-            timeout=DEADLINE_S,
-            check=False,
-        )
+        done = list_without_a_terminal(proxy, stdin=stdin)
     assert (
         done.returncode == StorageDenied.exit_code
         and "needs an MFA code, but there is no terminal" in done.stderr
     )
+
+
+def test_mfa_without_a_terminal_takes_a_piped_code(proxy: S3Faults) -> None:
+    write_profiles(MFA_ROLE)
+    grant_role(proxy, "first")
+    done = list_without_a_terminal(proxy, input="123456\n")
+    assert "has no snapshots" in done.stderr
+    assert proxy.headers["x-amz-security-token"] == "first"
 
 
 def test_wrong_mfa_code_is_not_followed_by_a_prompt_for_a_key(

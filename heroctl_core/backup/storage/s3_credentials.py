@@ -17,11 +17,13 @@ from typing import Any, Final
 from botocore import exceptions as boto
 from botocore.credentials import create_credential_resolver
 
-from ...base.portable import after_fork_in_child, owns_terminal
+from ...base.portable import after_fork_in_child, owns_terminal, wait_for_piped_input
 from .watchdog import pause_watchdogs
 
 # botocore does not check the output of a credential process or a container agent.
 _INVALID_DATA_ERRORS: Final = (ValueError, KeyError, AttributeError, TypeError)
+# How long a script may take to pipe an MFA code to a command that has no terminal.
+_PIPED_CODE_TIMEOUT_S: Final = 5.0
 
 
 class CredentialFailure(Exception):
@@ -79,12 +81,13 @@ class StandardCredentials:
 
     def _ask_for_mfa_code(self, prompt: str) -> str:
         self.needs_mfa = True
-        # Otherwise getpass would wait on a server's stdin, or suspend a background process.
-        if not owns_terminal():
-            raise OSError("the profile needs an MFA code, but there is no terminal to ask for it")
         with pause_watchdogs(), suppress(EOFError):
-            return getpass.getpass(prompt).strip()
-        raise OSError("no MFA code was entered")
+            # Otherwise getpass would wait on a server's stdin, or suspend a background process.
+            if owns_terminal() or wait_for_piped_input(_PIPED_CODE_TIMEOUT_S):
+                return getpass.getpass(prompt).strip()
+        if owns_terminal():
+            raise OSError("no MFA code was entered")
+        raise OSError("the profile needs an MFA code, but there is no terminal to ask for it")
 
 
 class _CredentialCache:

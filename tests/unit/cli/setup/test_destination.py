@@ -72,6 +72,7 @@ def read_credentials(directory: Path, text: str) -> Storage:
         ("export\xa0AWS_ACCESS_KEY_ID\xa0=\xa0id\xa0\n\xa0AWS_SECRET_ACCESS_KEY=a", "a"),
         ("AWS_ACCESS_KEY_ID=id\rAWS_SECRET_ACCESS_KEY=a\r", "a"),
         ("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a\nAWS_SESSION_TOKEN=", "a"),
+        ("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a\nAWS_SESSION_TOKEN= # not used", "a"),
         ("#AWS_ACCESS_KEY_ID=old\nAWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a", "a"),
     ],
 )
