@@ -5,7 +5,7 @@ no thread in an `atexit` function. Neither may stop a running node, or end one o
 
 Before 3.11.6, Python may crash with SIGSEGV if it exits while a thread is starting (gh-108987). A
 node's threads still run then, for example if a signal has interrupted `close`. They therefore start
-no further thread once this module's `atexit` function has run, which is usually the last one.
+no further thread once all `atexit` functions have run.
 """
 
 from __future__ import annotations
@@ -40,15 +40,31 @@ def _end_thread_starts() -> None:
         time.sleep(0.001)
 
 
+class _ExitGuard:
+    """An `atexit` function that takes effect after all others, which may still need threads.
+
+    These versions of Python release their `atexit` functions once the last one has run.
+    """
+
+    _was_called = False  # `atexit._clear` releases them too, but calls none.
+
+    def __call__(self) -> None:
+        self._was_called = True
+
+    def __del__(self) -> None:
+        if self._was_called:
+            _end_thread_starts()
+
+
 if sys.version_info[:3] < (3, 11, 6):
-    atexit.register(_end_thread_starts)
+    atexit.register(_ExitGuard())
 
 
 def try_start(thread: threading.Thread) -> bool:
     """Start a thread, or return False. Another attempt needs a new `Thread`."""
     try:
         _starting[thread] = os.getpid()  # This precedes the check, so that an exit cannot miss it.
-        # The program's own threads may still be working for an `atexit` function.
+        # The program's own threads are its own responsibility, and are never refused.
         if _is_exiting.is_set() and is_library_thread(threading.current_thread()):
             return False
         thread.start()

@@ -28,24 +28,53 @@ class SlowThread(threading.Thread):
         super().start()
         started.append(True)
 
-@atexit.register  # Being registered first, this runs last.
-def report():
-    has_waited = bool(started)
-    requests.put(True)
-    print(has_waited, results.get(), start_thread())
+class Report:
+    def __del__(self):
+        has_waited = bool(started)
+        requests.put(True)
+        print(has_waited, results.get(), start_thread())
 
 from heroctl_core.base import thread_starts, threads
 
+atexit.register(id, Report())  # This is released after the library's entry.
 thread_starts._EXIT_TIMEOUT_S = 600
 requests, results, started, is_starting = queue.Queue(), queue.Queue(), [], threading.Event()
 threads.create_library_thread(serve, name="node").start()
 is_starting.wait()
 """
 
+WORKING_PROGRAM = """
+import atexit, threading
 
-@pytest.mark.process
-@pytest.mark.skipif(sys.version_info[:3] >= (3, 11, 6), reason="this Python exits safely")
+def start_from_library_thread():
+    def start():
+        print(thread_starts.try_start(threading.Thread(target=int)))
+    thread = threads.create_library_thread(start, name="node")
+    thread.start()
+    thread.join()
+
+atexit.register(start_from_library_thread)  # Being registered first, this runs last.
+
+from heroctl_core.base import thread_starts, threads
+"""
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.skipif(sys.version_info[:3] >= (3, 11, 6), reason="this Python exits safely"),
+]
+
+
+def run_program(program):
+    command = [sys.executable, "-c", program]
+    return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=True)
+
+
 def test_no_thread_is_starting_when_python_finalizes():
-    command = [sys.executable, "-c", PROGRAM]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=True)
+    result = run_program(PROGRAM)
     assert result.stdout == "True False True\n", result.stderr
+
+
+@pytest.mark.parametrize("ending", ["", "atexit._clear(); start_from_library_thread()"])
+def test_threads_start_until_the_last_atexit_function_has_run(ending):
+    result = run_program(WORKING_PROGRAM + ending)
+    assert result.stdout == "True\n", result.stderr
