@@ -60,6 +60,7 @@ class ExtensionHooks:
         is_restore_new = _is_first_start_after_restore(runtime)
         record_baseline(data_dir, 0 if is_restore_new else read_restored_revision(self._backups))
         self._calls = HookCalls()
+        self._mode_calls = HookCalls()
         self.opening = Opening()
         self._restore_hooks = RestoreHooks(
             data_dir,
@@ -88,6 +89,10 @@ class ExtensionHooks:
     def list_problems(self) -> dict[str, str]:
         """Describe the failing or hanging hook of each extension that has one."""
         failures = self._restore_hooks.list_failures() | self.data.list_failures()
+        # `on_mode_change` may block on purpose, which matters only if it delays `after_restore`.
+        blocking = self._mode_calls.find_hanging()
+        if blocking and any(self._is_restore_pending(each.name) for each in self._extensions):
+            failures |= blocking
         return failures | self._calls.find_hanging()
 
     def _is_restore_pending(self, name: str) -> bool:
@@ -144,10 +149,9 @@ class ExtensionHooks:
                 self._call_on_mode_change(extension, mode)
 
     def _call_on_mode_change(self, extension: Extension, mode: Mode) -> None:
-        # This hook may block on purpose. That is a problem only if it delays `after_restore`.
-        calls = self._calls if self._restore_hooks.extensions else HookCalls()
         try:
-            calls.run(extension.name, "on_mode_change", partial(extension.on_mode_change, mode))
+            hook = partial(extension.on_mode_change, mode)
+            self._mode_calls.run(extension.name, "on_mode_change", hook)
         except BaseException as error:  # noqa: BLE001 - it must not stop the node or other hooks
             log_callback_error(log, f"a hook of extension {extension.name}", error)
 

@@ -99,3 +99,19 @@ def test_hanging_hook_raises_an_alert_that_names_it(hook, monkeypatch):
             may_return.set()
         work.result()
         wait(lambda: not list_alerts(cp))
+
+
+def test_blocking_on_mode_change_is_no_problem_without_a_restore(monkeypatch):
+    monkeypatch.setattr(calls, "HANG_S", 0)
+    is_blocking, may_return = threading.Event(), threading.Event()
+
+    def block(_mode):
+        is_blocking.set()
+        may_return.wait(DEADLINE_S)
+
+    with open_node(after_restore=lambda: None, on_mode_change=block) as cp:
+        try:
+            assert is_blocking.wait(DEADLINE_S)
+            assert cp._wiring.hooks.list_problems() == {}
+        finally:
+            may_return.set()
