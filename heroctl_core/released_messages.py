@@ -79,7 +79,7 @@ def strip_location(location: str, error: str) -> str:
 
 
 def strip_stale_read_hint(hint: str) -> str:
-    """Remove the advice that only a program can follow from the hint of an error."""
+    """Remove the advice that only a program's read can follow from the hint of an error."""
     return "; ".join(step for step in hint.split("; ") if step != STALE_READ_HINT)
 
 

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ...errors import NotApplied, UsageError
+from ...released_messages import strip_stale_read_hint
 from ..reads import StateReader
 from .authorization import Actor, Credential, build_token_expired_error
 
@@ -84,5 +85,5 @@ class RevocationGuard:
 def convert_to_write_error(error: BaseException) -> BaseException:
     """Return the error of a write that was not proposed, because its read barrier failed."""
     if isinstance(error, NotApplied) and error._write_message:
-        return type(error)(error._write_message, hint=error.hint)
+        return type(error)(error._write_message, hint=strip_stale_read_hint(error.hint or ""))
     return error.with_traceback(None)  # Several requests may share this error.

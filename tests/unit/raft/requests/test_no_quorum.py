@@ -101,3 +101,4 @@ def test_write_whose_read_barrier_fails_reports_the_error_of_a_write() -> None:
     assert error is not None
     assert str(convert_to_write_error(error)) == str(expected) != str(error)
     assert str(convert_to_write_error(make_read_timeout_error(5))) == "no leader within 5 s"
+    assert convert_to_write_error(error).hint == expected.hint
