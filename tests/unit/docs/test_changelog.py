@@ -6,7 +6,15 @@ import re
 
 from tests.harness.paths import ROOT
 
-HEADINGS = ["### When you upgrade", "### Security", "### Fixed", "### Changed", "### Added"]
+HEADINGS = [
+    "### Could lose data",
+    "### Could stop a node",
+    "### When you upgrade",
+    "### Security",
+    "### Fixed",
+    "### Changed",
+    "### Added",
+]
 
 
 def test_every_release_uses_the_usual_headings_in_order() -> None:
