@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 )
 @connection.add_connection_options
 def flush_changes(addr: str | None) -> None:
-    """Upload pending changes. Exit with code 10 if a destination is still behind."""
+    """Upload pending changes. Exit with code 10 if a destination is still missing any."""
     with connection.connect(addr) as client:
         position = wait_for_node(client, TypedApi.flush_backup)
         output.print_result(position, text=lambda: _print_stored_revisions(position))
@@ -43,9 +43,8 @@ def flush_changes(addr: str | None) -> None:
             output.warn(
                 f"{name} acknowledged the uploads, but its contents were not checked: {reason}"
             )
-        if warning := position.get("warning"):
-            output.warn(warning)
-        procedures.check_all_changes_stored(TypedApi(client), position["behind"])
+        unsaved = position.get("warning")
+        procedures.check_all_changes_stored(TypedApi(client), position["behind"], unsaved)
 
 
 def _print_stored_revisions(position: PositionJson) -> None:

@@ -90,7 +90,7 @@ class BackupActions(Service):
             but could not be listed afterwards.
 
         Raises:
-            PartialCopy: A destination is still missing changes.
+            PartialCopy: A destination is still missing changes, or `SnapshotHooks` could not save.
             UsageError: Continuous backup is off.
             Denied: The caller does not have permission.
             RecoveryError: The cluster is a rehearsal.

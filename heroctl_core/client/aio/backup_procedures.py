@@ -202,8 +202,13 @@ def check_all_copies_stored(run: UploadsJson) -> None:
         )
 
 
-async def check_all_changes_stored(api: BackupApi, behind: Sequence[str]) -> None:
-    """Raise PartialCopy if a flush has left the destinations in `behind` without some changes."""
+async def check_all_changes_stored(
+    api: BackupApi, behind: Sequence[str], unsaved: str | None
+) -> None:
+    """Raise PartialCopy if a flush has left the destinations in `behind` without some changes.
+
+    `unsaved` describes the data of a `SnapshotHooks` that it could not save, which counts too.
+    """
     if behind:
         raise PartialCopy(
             f"some changes are not stored at {', '.join(behind)}",
@@ -212,6 +217,8 @@ async def check_all_changes_stored(api: BackupApi, behind: Sequence[str]) -> Non
             "backup verify and heroctl backup run; if the cluster is paused, run heroctl cluster "
             "resume",
         )
+    if unsaved:
+        raise PartialCopy(unsaved, hint="the rows are stored; fix that cause, then flush again")
 
 
 async def _describe_upload_hold(api: BackupApi) -> str | None:

@@ -186,10 +186,11 @@ class Backups(RemoteService):
         This is `heroctl backup flush`. The default timeout is ten minutes.
 
         Raises:
-            PartialCopy: A destination is still missing changes.
+            PartialCopy: A destination is still missing changes, or `SnapshotHooks` could not save.
         """
         position = await self._client.continuous_backup.flush()
-        await procedures.check_all_changes_stored(_RemoteBackupApi(self._client), position.behind)
+        api = _RemoteBackupApi(self._client)
+        await procedures.check_all_changes_stored(api, position.behind, position._warning)
         return position
 
     async def test(self) -> RestoreTest:

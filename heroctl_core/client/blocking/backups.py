@@ -185,10 +185,11 @@ class Backups(RemoteService):
         This is `heroctl backup flush`. The default timeout is ten minutes.
 
         Raises:
-            PartialCopy: A destination is still missing changes.
+            PartialCopy: A destination is still missing changes, or `SnapshotHooks` could not save.
         """
         position = self._client.continuous_backup.flush()
-        procedures.check_all_changes_stored(_RemoteBackupApi(self._client), position.behind)
+        api = _RemoteBackupApi(self._client)
+        procedures.check_all_changes_stored(api, position.behind, position._warning)
         return position
 
     def test(self) -> RestoreTest:

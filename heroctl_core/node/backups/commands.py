@@ -54,7 +54,7 @@ class LocalBackupCommands:
     def flush(self) -> ClusterPosition:
         self._check_running()
         position = self._node.continuous_backup.flush(actor=self._actor)
-        procedures.check_all_changes_stored(self, position.behind)
+        procedures.check_all_changes_stored(self, position.behind, position._warning)
         return position
 
     def test(self) -> RestoreTest:

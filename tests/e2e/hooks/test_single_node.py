@@ -17,6 +17,7 @@ from heroctl_core import ControlPlane, Extension, NodeFault, SnapshotHooks, rest
 from heroctl_core.backup.runs.save import SnapshotSaver
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import load_key_file
+from heroctl_core.errors import PartialCopy
 from heroctl_core.node.hooks import calls, service_data
 from heroctl_core.node.restores import lifecycle
 from heroctl_core.state import saved_copy
@@ -31,9 +32,9 @@ def open_node(hooks, data_dir="state", **options):
     return ControlPlane.open(data_dir=data_dir, key_file="key", extensions=[hooks], **options)
 
 
-def heroctl(*words):
+def heroctl(*words, code=0):
     done = run_command(*words, env=os.environ | {"HEROCTL_DATA_DIR": "state"})
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == code, done.stderr
     return " ".join((done.stdout + done.stderr).split())
 
 
@@ -153,7 +154,9 @@ def test_flush_saves_the_data_but_the_flush_before_a_restore_does_not():
             heroctl(*point, "--dry-run", *options)
         assert shop.calls == []
         shop.before["serialize"] = fail
-        assert "the backup is missing the current data" in heroctl("backup", "flush")
+        assert "the backup is missing the current data" in heroctl("backup", "flush", code=10)
+        with pytest.raises(PartialCopy, match="the backup is missing the current data"):
+            cp.backups.flush()
         assert "this snapshot is missing the current data" in heroctl("backup", "run")
         heroctl(*point, *CONFIRM)
         assert shop.orders == "a"
