@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -12,6 +12,12 @@ from . import restores
 
 if TYPE_CHECKING:
     from heroctl_core.recovery.planning.plan import RestorePlan
+
+# A standalone node counts as confirmed, and only its program decides whether it will be one.
+_STANDALONE_WARNING: Final = (
+    "unless your program opens the node with listen or recover, backups resume as soon as it "
+    "starts, and a later recovery could choose them; to only try out a backup, pass --rehearsal"
+)
 
 others_destroyed_option = click.option(
     "--others-destroyed",
@@ -37,8 +43,11 @@ def review_offline_plan(
     if dry_run:
         return plan
     is_settled = was_asked or plan.options.others_destroyed or plan.is_rehearsal
-    if plan.present.is_empty and not is_settled and are_destroyed(plan.cluster_name):
-        plan = declare_others_destroyed(plan)
+    if plan.present.is_empty and not is_settled:
+        if are_destroyed(plan.cluster_name):
+            plan = declare_others_destroyed(plan)
+        elif plan.options.in_service and plan.stored.ends:
+            output.warn(_STANDALONE_WARNING)
     restores.confirm_restore(document, yes=yes, confirm_cluster=plan.options.confirm_cluster)
     return plan
 
