@@ -7,16 +7,17 @@ import sqlite3
 import tempfile
 from collections.abc import Callable
 from contextlib import closing
+from functools import cached_property
 from pathlib import Path
 
-from heroctl_core import Alert, ControlPlane, SnapshotHooks
+import heroctl_core
+from heroctl_core import Alert, ControlPlane
 
 
 class Shop:
     """A SQLite file of orders.
 
     Attributes:
-        hooks: The extension to pass to `open`.
         calls: The names of the functions that were called, in order.
         before: A function to call at the start of `serialize` or `deserialize`, by name.
     """
@@ -25,7 +26,11 @@ class Shop:
         self._path = Path(path).absolute()
         self.calls: list[str] = []
         self.before: dict[str, Callable[[], object]] = {}
-        self.hooks = SnapshotHooks(
+
+    @cached_property
+    def hooks(self) -> heroctl_core.SnapshotHooks:
+        """The extension to pass to `open`. The rest of the class also runs with release 0.11.0."""
+        return heroctl_core.SnapshotHooks(
             "shop", serialize=self.serialize, deserialize=self.deserialize, on_disk=True
         )
 

@@ -1,7 +1,8 @@
-"""An embedded member and a client, which run unchanged on the latest release and on this one.
+"""Embedded members and a client, which run unchanged on the latest release and on this one.
 
-Run one as `python -m tests.harness.programs.rolling_programs member RUNS OPTIONS_JSON` or
-`... client RECORDS WRITER...`. Each exits with 0 at SIGTERM, and with 1 at its first error.
+Run one as `python -m tests.harness.programs.rolling_programs member RUNS OPTIONS_JSON`,
+`... shop OPTIONS_JSON` or `... client RECORDS WRITER...`. Each exits with 0 at SIGTERM, and with 1
+at its first error.
 """
 
 from __future__ import annotations
@@ -12,18 +13,27 @@ import signal
 import sys
 from contextlib import nullcontext
 from datetime import timedelta
+from pathlib import Path
 from typing import Any, Final
 
+import heroctl_core
 from heroctl_core import ActiveRun, Client, ControlPlane, __version__
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.programs.upgrade_programs import LEDGER, STAMPED, Book, write_until_signal
+from tests.harness.shop import Shop
 
 # The names of the client's writers, which are also the prefixes of their keys.
 PUT: Final = "write/client"
 PUT_UNDER_LOCK: Final = "write/holder"
 CALL: Final = "call/client"
 
+# The files of a shop, in its working directory.
+SHOP_FILE: Final = "shop.db"
+INBOX: Final = "inbox"
+LOADING: Final = "the shop is replacing its orders"  # It logs this at each `deserialize`.
+
 _RUN_DURATION_S: Final = 1.0  # About half of all restarts then meet a run in progress.
+_ORDER_BYTES: Final = 100_000  # A saved copy then has several chunks.
 
 
 def run_member(runs: str, options_json: str) -> None:
@@ -39,6 +49,26 @@ def run_member(runs: str, options_json: str) -> None:
 
         # signal.pause() would miss a signal that another thread takes.
         wait(lambda: False, timeout_s=3600, every_s=0.5)
+
+
+def run_shop(options_json: str) -> None:
+    """Embed a member, and turn each file in the inbox into an order while the member is ready.
+
+    The shop uses `SnapshotHooks` if its release has them.
+    """
+
+    def take_orders() -> None:
+        if cp.status().is_ready:
+            for file in sorted(Path(INBOX).iterdir()):
+                shop.add(file.name, _ORDER_BYTES)
+                file.unlink()
+
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    shop = Shop(SHOP_FILE)
+    shop.before["deserialize"] = lambda: print(LOADING, file=sys.stderr)
+    extensions = [shop.hooks] if hasattr(heroctl_core, "SnapshotHooks") else []
+    with ControlPlane.open(**json.loads(options_json), extensions=extensions) as cp:
+        wait(take_orders, timeout_s=3600, every_s=0.2)
 
 
 def run_client(records: str, *names: str) -> None:
@@ -70,4 +100,4 @@ def run_client(records: str, *names: str) -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
-    {"member": run_member, "client": run_client}[sys.argv[1]](*sys.argv[2:])
+    {"member": run_member, "shop": run_shop, "client": run_client}[sys.argv[1]](*sys.argv[2:])

@@ -275,9 +275,11 @@ class EmbeddedSite(RollingSite):
             options |= {"name": node.name, "listen": node.raft, "peers": self.list_peers()}
         if node.name in self._names_with_recover:
             options["recover"] = True
-        return _start_program(
-            node.directory, node.env, "member", str(self._runs_file), json.dumps(options)
-        )
+        return _start_program(node.directory, node.env, *self._name_program(), json.dumps(options))
+
+    def _name_program(self) -> list[str]:
+        """Return the words for `rolling_programs` that precede the arguments of `open`."""
+        return ["member", str(self._runs_file)]
 
 
 class OldClient:
