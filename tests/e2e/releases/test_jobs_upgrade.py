@@ -29,8 +29,8 @@ def stop_jobs(directory: Path) -> None:
 @pytest.mark.parametrize(
     ("release", "order"),
     [
-        ("0.10.0", ("server", "agent")),
-        ("0.10.0", ("agent", "server")),
+        ("0.11.0", ("server", "agent")),
+        ("0.11.0", ("agent", "server")),
         # An agent is a client, so it may be older.
         pytest.param("0.6.0", ("server", "agent"), marks=pytest.mark.long),
         pytest.param("0.7.0", ("server", "agent"), marks=pytest.mark.long),
@@ -38,6 +38,8 @@ def stop_jobs(directory: Path) -> None:
         pytest.param("0.8.0", ("agent", "server"), marks=pytest.mark.long),
         pytest.param("0.9.0", ("server", "agent"), marks=pytest.mark.long),
         pytest.param("0.9.0", ("agent", "server"), marks=pytest.mark.long),
+        pytest.param("0.10.0", ("server", "agent"), marks=pytest.mark.long),
+        pytest.param("0.10.0", ("agent", "server"), marks=pytest.mark.long),
     ],
 )
 def test_upgrade_restarts_no_job(tmp_path: Path, release: str, order: tuple[str, str]) -> None:

@@ -175,7 +175,11 @@ def is_backed_up(cluster: LocalCluster, name: str) -> bool:
         return [run["state"] for run in client.get("/v1/backup/runs").body["items"]] == ["done"]
 
 
-@pytest.mark.parametrize("previous", ["0.8.0", "0.9.0", "0.10.0"], indirect=True)
+@pytest.mark.parametrize(
+    "previous",
+    ["0.8.0", "0.9.0", pytest.param("0.10.0", marks=pytest.mark.long), "0.11.0"],
+    indirect=True,
+)
 def test_released_node_sends_every_key_that_is_declared_as_required(
     previous: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
