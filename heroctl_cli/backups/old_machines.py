@@ -15,8 +15,9 @@ if TYPE_CHECKING:
 
 # A standalone node counts as confirmed, and only its program decides whether it will be one.
 _STANDALONE_WARNING: Final = (
-    "unless your program opens the node with listen or recover, backups resume as soon as it "
-    "starts, and a later recovery could choose them; to only try out a backup, pass --rehearsal"
+    "a node that is opened without listen or recover uploads backups as soon as it starts, and a "
+    "later recovery could restore those instead of the original cluster's; to only try out a "
+    "backup, pass --rehearsal"
 )
 
 others_destroyed_option = click.option(

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 @click.command(
     "flush",
     help="Store pending changes at every destination now. Exits with code 10 if one is still "
-    "behind. This is checked by listing the objects, not by reading them.",
+    "behind, or if a snapshot hook could not save. Destinations are checked by listing the "
+    "objects, not by reading them.",
 )
 @connection.add_connection_options
 def flush_changes(addr: str | None) -> None:

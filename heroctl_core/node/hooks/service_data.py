@@ -1,8 +1,8 @@
 """The data of all of a node's `SnapshotHooks`, for snapshots, restores, `open` and `close`.
 
-A failed save does not fail a snapshot or a flush, because the rows are still stored. Its cause is
-in `Snapshot.warning`, and in the `warning` of a backup run that was requested from the leader. A
-flush logs it.
+A failed save does not fail a snapshot, because the rows are still stored. Its cause is in
+`Snapshot.warning`, and in the `warning` of a backup run that was requested from the leader. A flush
+logs it, and `backups.flush` then raises PartialCopy.
 """
 
 from __future__ import annotations

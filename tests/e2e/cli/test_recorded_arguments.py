@@ -219,7 +219,7 @@ def test_recovery_without_a_declaration_warns_that_a_standalone_node_backs_up() 
     with ControlPlane.open(**NODE, backup="far") as node:
         back_up(node)
     recover = ("recover", Path("far").resolve(), "--key-file", "cluster.key", *CONFIRM)
-    warning = "backups resume as soon as it starts"
+    warning = "uploads backups as soon as it starts"
     assert warning in heroctl(*recover, "--data-dir", "copy").stderr
     assert warning not in heroctl(*recover, "--data-dir", "new", "--others-destroyed").stderr
 
