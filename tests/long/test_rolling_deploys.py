@@ -16,7 +16,7 @@ from tests.harness.polling import wait
 from tests.harness.readme_program import replace_once
 from tests.harness.sites.readme_site import Machine, ReadmeSite, open_readme_site
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
 ROLLS = 10
 STOP_TIMEOUT_S = 30

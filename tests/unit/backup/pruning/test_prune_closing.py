@@ -239,7 +239,7 @@ def add_mishap(history, rng):
     "seeds",
     [
         pytest.param(range(30), marks=pytest.mark.slow),
-        pytest.param(range(30, 500), marks=pytest.mark.long),
+        pytest.param(range(30, 500), marks=[pytest.mark.long, pytest.mark.timeout(1800)]),
     ],
     ids=["few", "many"],
 )
