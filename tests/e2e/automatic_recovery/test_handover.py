@@ -147,6 +147,7 @@ def test_open_warns_and_returns_if_the_sign_cannot_be_stored(site, refused, capl
     refused.add(".alive")
     node = site.open("node", wait_s=0)
     wait_for_warning(node, "the sign of life cannot be stored")
+    wait(node._wiring.handover._may_serve)  # The warning can precede the quorum.
     assert not node.status().is_ready
     node._wiring.handover.wait_until_recoverable(time.monotonic())
     assert "could not recover it yet" in caplog.text
