@@ -364,6 +364,7 @@ def _build_config(blocks: dict[str, Any], document: ParsedDocument, name: str) -
             "backup": replace(backup, storage=storage),
             "explicit_blocks": _find_explicit_blocks(document),
             "_named_keys": frozenset(_list_named_keys(document.value)),
+            "_path": Path(name).absolute(),
         }
         return model.Config(**blocks | completed)
     except (ConfigError, ValueError) as error:

@@ -111,6 +111,8 @@ class Config:
     _named_keys: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     # Whether it was built from the arguments of `open`, so that its owner has no server.yaml.
     _is_from_arguments: bool = field(default=False, compare=False, repr=False)
+    # The absolute path of the file that it was loaded from, for the commands in hints.
+    _path: Path | None = field(default=None, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         try:

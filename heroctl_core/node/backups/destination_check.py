@@ -64,6 +64,7 @@ def _refuse_backups_of_namesake(storage: Storage, owner: Owner) -> None:
     if snapshots and not any(map(owner.owns, snapshots)):
         raise RecoveryError(
             f"{format_destination(storage)} already has backups of a cluster named {owner.cluster}",
-            hint=f"if that cluster was lost, use {format_recover_command(storage)} --key-file KIT; "
+            hint="if that cluster's machines are permanently gone, use "
+            f"{format_recover_command(storage)} --key-file KIT --others-destroyed; "
             "otherwise choose another name or destination",
         )

@@ -81,9 +81,10 @@ class DepartureRecord(NamedTuple):
 
 
 class Hold(NamedTuple):
-    """Why an empty node with `cluster.recover` forms no cluster, and what ends the wait.
+    """Why an empty node forms no cluster, and what ends the wait.
 
-    The defaults describe a node that has just started. See recovery/automatic/rules.py.
+    The defaults describe a node that has just started. See recovery/automatic/rules.py for a node
+    with `cluster.recover`, and node/founding_hold.py for any other.
     """
 
     reason: str = "it is looking for its cluster and for backups"
@@ -134,7 +135,7 @@ class RuleInputs:
     confirmed: bool = True  # No older generation can commit any more.
     was_contested: bool = False  # The node was contested before this start.
     left: DepartureRecord | None = None  # Set only for an empty node.
-    is_holding: bool = False  # The node is empty, and has a `Hold`.
+    is_holding: bool = False  # The node is empty, and has the `Hold` of `recover`.
     join: JoinProgress | None = None  # Set only with `cluster.recover`, until the join is final.
 
 

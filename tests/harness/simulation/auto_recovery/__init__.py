@@ -3,7 +3,7 @@
 Disasters (world.py) include total and second losses, crashes during a recovery, unreadable buckets,
 key changes, and copies with production's key and addresses. The rules are:
 
-- No read answers from an empty state while a destination has backups.
+- No node forms a new cluster while a destination has backups.
 - A copy never takes over while the sign of life changes.
 - Every wait ends when the operator follows its hint.
 

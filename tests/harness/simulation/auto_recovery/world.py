@@ -133,7 +133,6 @@ class RecoveryWorld:
     def start(self, machine: Machine) -> None:
         if machine.process is None and not machine.is_gone:
             machine.process = Process(self, machine)
-            self.checks.check_reads(machine.process)
 
     def start_all(self, deployment: Deployment) -> None:
         for machine in deployment.machines:
@@ -210,8 +209,6 @@ class RecoveryWorld:
         for process in processes:
             if process.is_running:
                 process.step()
-        for process in self.processes:
-            self.checks.check_reads(process)
         self.checks.check_signs()
 
     def run_for(self, seconds: float) -> None:
