@@ -217,6 +217,9 @@ backup:
 #    every_s: 60
 ##     The point-in-time recovery window, in days.
 #    keep_days: 7
+##     If true, a node with cluster.recover and without peers answers a write only once it is
+##     uploaded. If false, a crash that loses the disk loses the last every_s of writes.
+#    writes_wait: true
 
 ## The channels that receive alerts. Use the same list on every node.
 #alerts:

@@ -190,6 +190,13 @@ def find_config_conflict(config: Config) -> tuple[str, str] | None:
     return _find_duplicate_destination(config)
 
 
+def do_writes_wait(config: Config) -> bool:
+    """Return whether a node that is the only voter answers a write only once it is uploaded."""
+    continuous = config.backup.continuous
+    is_sole = config.cluster.recover and not config.raft.peers
+    return is_sole and continuous is not None and continuous.writes_wait
+
+
 def find_recovery_obstacle(backup: Backup) -> str | None:
     """Return why an empty node could not recover with these backup settings, or None."""
     if not (backup.enabled and backup.storage and backup.continuous):

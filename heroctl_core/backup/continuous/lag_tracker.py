@@ -37,7 +37,10 @@ class LagTracker:
         """Recompute how far each backup destination is behind, and publish it in `lags`."""
         lineage = self._replicator.status().lineage
         problems = {sender.name: spool_error or sender.problem for sender in self._senders}
-        inputs = self._replicator.machine.revision, sent, problems
+        stored = {
+            each.name: each.add_interim_progress(sent.get(each.name)) for each in self._senders
+        }
+        inputs = self._replicator.machine.revision, sent, stored, problems
         if inputs == self._inputs or not lineage:
             return
         self._backups.restore_tests()  # The status weighs `lags` against the tests last read.
@@ -46,7 +49,7 @@ class LagTracker:
         generation = lineage[-1].number
         restorable = {
             sender.name: find_restorable_state(
-                sent.get(sender.name), find_newest_snapshot_at(sender.name, archives, generation)
+                stored[sender.name], find_newest_snapshot_at(sender.name, archives, generation)
             )
             for sender in self._senders
         }
