@@ -106,8 +106,17 @@ class LocalMachine:
                 DEFAULT_CONFIG_FILE.open("rb").close()
 
     def load_keys(self) -> list[BackupKey]:
-        """Load the cluster keys. Raise NoKey if a key file is unusable."""
-        return [load_key_file(path) for path in self.key_files]
+        """Load the cluster keys, and then any that the node generated before it was given those.
+
+        Raises:
+            NoKey: A key file is unusable.
+        """
+        keys = [load_key_file(path) for path in self.key_files]
+        if not os.access(self.data_dir / "generated_keys.json", os.R_OK):
+            return keys
+        from heroctl_core.node.keys.generated import unwrap_generated_keys  # This import is slow.
+
+        return [*keys, *unwrap_generated_keys(self.data_dir, keys)]
 
     def load_encryption_keys(self) -> list[KeyWrapper]:
         """Return the keys that new archives are encrypted for.

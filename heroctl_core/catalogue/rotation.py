@@ -216,6 +216,13 @@ class Rotation(Service):
             wrapped = self._keyring.wrap(keyring.with_new_key())
             self._writer.write(PutKeyring(wrapped, row["revision"]), OPERATOR)
 
+    def _reencrypt_now(self) -> None:
+        """Re-encrypt the secrets that use an old key, without waiting for the leader to do so."""
+        view = self._reader.view("linearizable")
+        keyring = self._keyring.get_from_view(view)
+        if keyring is not None and keyring.has_old_keys:
+            self._reencrypt_secrets(view, keyring)
+
     if not TYPE_CHECKING:
 
         def look(self) -> None:

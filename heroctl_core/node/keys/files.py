@@ -16,10 +16,11 @@ from ...base.files import wrap_os_errors
 from ...base.secret_files import resolve_credential_path
 from ...config.model import Backup, Cluster, Config, Node, Tls
 from ...crypto.keys import list_key_ids, load_key_file
-from ...errors import NoKey, WrongKey
+from ...errors import Damaged, FileFault, NoKey, WrongKey
 from ...raft.datadir.checks import CLUSTER_KEY, KEY_STATE_FILE
 from ...raft.datadir.identity import read_identity
 from .cache import read_key_cache
+from .generated import load_generated_keys
 
 _BARE_KEY_MAX_BYTES: Final = 65  # This is one line of hex digits. A kit is longer.
 
@@ -65,8 +66,8 @@ def _describe_missing_key(
 ) -> str | None:
     if not paths or (state := read_key_cache(data_dir)) is None:
         return None
-    generated = filter(Path.exists, [data_dir / CLUSTER_KEY])
-    held = list_key_ids(map(load_key_file, (*paths, *generated)))
+    given = [*map(load_key_file, paths)]
+    held = list_key_ids([*given, *load_generated_keys(data_dir, given)])
     for key_id in (state.presented, backup_key_id):
         if key_id and key_id not in held:
             files = ", ".join(map(str, paths))
@@ -108,6 +109,10 @@ class KeyFileMonitor:
                 return problem
         except NoKey as error:
             return None if _is_read_failure(error) else error.message
+        except Damaged as error:
+            return error.message
+        except FileFault:
+            return None  # The wrapped keys may be intact, as `_is_read_failure` explains.
         with self._lock:
             return next(filter(None, map(self._check_original, self._originals)), None)
 

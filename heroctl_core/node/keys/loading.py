@@ -28,6 +28,7 @@ from ...state.secrets import KEYRING_KEY
 from ...state.shared_config import SHARED_CONFIG_KEY
 from .cache import load_key_state, read_key_cache
 from .files import find_missing_key
+from .generated import load_generated_keys
 
 if TYPE_CHECKING:
     from ...server.status import TlsStatus
@@ -103,6 +104,7 @@ class NodeKeys:
     Attributes:
         backup: The backup keys, newest first. All of them decrypt.
         chain: The ids of the keys in the cluster key file, newest first.
+        generated: The keys that the node generated before it was given its present ones.
         state: The keys in use. Only the node's `KeyFollower` replaces it.
         read_record: Returns the cluster's record, which `state` follows with a short delay.
         recipients: Public keys whose owners can decrypt this node's archives. The node itself does
@@ -110,14 +112,20 @@ class NodeKeys:
     """
 
     def __init__(
-        self, backup: Sequence[BackupKey], secrets: BackupKey, recipients: Sequence[Recipient] = ()
+        self,
+        backup: Sequence[BackupKey],
+        secrets: BackupKey,
+        recipients: Sequence[Recipient] = (),
+        former: Sequence[BackupKey] = (),
     ) -> None:
-        self.backup = expand_keys(backup)
+        """`former` are further keys, which only decrypt."""
+        self.backup = expand_keys([*backup, *former] if backup else [])
+        self.generated: Sequence[BackupKey] = ()
         self.chain = list_key_ids([secrets])
         self.recipients = recipients
         self.state = KeyState(secrets.key_id, is_tentative=True)
         self.read_record: Callable[[], KeyState | None] = lambda: None
-        self._by_id = {key.key_id: key for key in expand_keys([*backup, secrets])}
+        self._by_id = {key.key_id: key for key in expand_keys([*backup, *former, secrets])}
 
     def get(self, key_id: str) -> BackupKey:
         """Return one of the node's keys."""
@@ -184,12 +192,13 @@ def read_node_keys(config: Config, data_dir: DataDirectory) -> NodeKeys:
         ConfigError: A cluster of several nodes has no key.
     """
     backup = [load_key_file(path) for path in config.backup.encryption_key_file]
-    generated_key_path = data_dir.path / CLUSTER_KEY
-    if backup and not config.raft.peers and generated_key_path.exists():
-        # The node first ran without a configured key, so its keyring may still need this one.
-        backup.append(load_key_file(generated_key_path))
     recipients = tuple(map(Recipient.parse, config.backup.encryption_recipients))
-    keys = NodeKeys(backup, _load_wrapping_key(config, data_dir, backup), recipients)
+    wrapping = _load_wrapping_key(config, data_dir, backup)
+    given = [*backup, wrapping]
+    generated = [key for key in load_generated_keys(data_dir.path, given) if key not in given]
+    # Peers cannot have a generated key, so a member must not start while its keyring needs one.
+    keys = NodeKeys(backup, wrapping, recipients, () if config.raft.peers else generated)
+    keys.generated = generated
     is_backup_key = config.secrets.key_file is None
     keys.state = load_key_state(data_dir.path, keys.chain, is_backup_key=is_backup_key)
     if is_backup_key and keys.chain[1:] and read_key_cache(data_dir.path) is None:

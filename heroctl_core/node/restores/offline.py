@@ -69,6 +69,7 @@ from ...snapshot.manifest import ManifestHeader
 from ...state.extensions import SHARED_CONFIG
 from ...values.backups import Snapshot
 from ..keys.cache import choose_offline_backup_key, list_ca_warnings, read_key_cache
+from ..keys.generated import load_generated_keys, unwrap_generated_keys
 from ..keys.loading import CLUSTER_KEY
 
 
@@ -125,10 +126,7 @@ class LocalSettings:
     def load_all_keys(self) -> list[BackupKey]:
         """Return every key that may decrypt the keyring in the data directory."""
         keys = [*self.keys, *([self.wrapping] if self.wrapping else [])]
-        path = self.data_dir / CLUSTER_KEY
-        if path.exists():
-            keys.append(load_key_file(path))
-        return expand_keys(keys)
+        return expand_keys([*keys, *load_generated_keys(self.data_dir, keys)])
 
     def load_wrapping_key(self) -> BackupKey | None:
         """Return the key that the node will open its keyring with, as at node startup."""
@@ -307,8 +305,9 @@ def open_restore(
     keys = local.load_all_keys()
     with ExitStack() as stack:
         data_dir = _open_if_claimed(local.data_dir, stack)
+        archive_keys = [*local.keys, *unwrap_generated_keys(local.data_dir, keys)]
         archive = stack.enter_context(
-            open_archive(archive_path, local.keys, allow_unencrypted=not options.encrypted)
+            open_archive(archive_path, archive_keys, allow_unencrypted=not options.encrypted)
         )
         names = _resolve_node_and_cluster_names(local, data_dir, archive.manifest.header)
         is_empty = _takes_archived_settings(data_dir, archive)

@@ -18,6 +18,7 @@ from .identity import IDENTITY_FILE, read_identity, read_json
 ARGUMENTS_FILE: Final = "arguments.json"
 AWS_DEFAULTS_FILE: Final = "aws.json"
 CLUSTER_KEY: Final = "cluster.key"
+GENERATED_KEYS_FILE: Final = "generated_keys.json"
 KEY_STATE_FILE: Final = "keys.json"
 RECEIPT_FILE: Final = "receipt.json"
 SUBDIRECTORIES: Final = ("generations", "quarantine", "backups", "spool")
@@ -29,7 +30,7 @@ _CLAIM_FILES: Final = ("CURRENT", "join.json", "left.json")
 _KNOWN_NAMES: Final = {
     *("lock", IDENTITY_FILE, "CURRENT", RECEIPT_FILE, CLUSTER_KEY, KEY_STATE_FILE, "token"),
     *("alerts", "reports", "heroctl.sock", "lost+found", "workers", "hooks", ARGUMENTS_FILE),
-    AWS_DEFAULTS_FILE,
+    *(AWS_DEFAULTS_FILE, GENERATED_KEYS_FILE),
     ".DS_Store",  # The Finder of macOS leaves this file in directories that it has shown.
     *SUBDIRECTORIES,
     *(f"{name}.json" for name in _MARKERS),
