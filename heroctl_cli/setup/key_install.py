@@ -111,10 +111,11 @@ def check_members_can_read(kit: bytes) -> None:
 @contextmanager
 def _take_turn() -> Iterator[None]:
     """Keep the command on other machines from restarting their nodes during the block."""
-    # The lock cannot be renewed while this node is down, so it needs a long TTL.
+    # The lock cannot be renewed while this node is down, so it needs a long TTL. If it still
+    # expires, the key has been installed nevertheless.
     with (
         connection.connect_to_local_node() as client,
-        client.lock(_RESTART_LOCK, ttl_s=2 * _WAIT_S, wait_s=_TURN_WAIT_S),
+        client.lock(_RESTART_LOCK, ttl_s=2 * _WAIT_S, wait_s=_TURN_WAIT_S, strict=False),
     ):
         yield
 

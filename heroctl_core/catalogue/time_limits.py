@@ -7,6 +7,7 @@ from functools import wraps
 from types import MethodType
 from typing import Any, Final, Self, TypeVar, cast
 
+from ..base.blocks import keep_failure
 from ..base.deadlines import deadline_scope
 from ..base.service import Service
 
@@ -73,9 +74,10 @@ class _TimeLimitedView:
         return repr(self._target)
 
     def __enter__(self) -> Self:
-        self._target._blocks.enter(self._target._list_running)
+        self._target._blocks.enter(is_in_use=self._target._has_running_work())
         return self
 
-    def __exit__(self, *_: object) -> None:
-        if self._target._blocks.exit_view(self._target._list_running):
-            self._target.close()
+    def __exit__(self, _kind: object, error: object, _trace: object) -> None:
+        if self._target._blocks.exit():
+            with keep_failure(error):
+                self._target.close()

@@ -44,7 +44,7 @@ class LockRequest:
     ttl_s: float = 15.0
     wait_s: float | None = None
     note: str = ""
-    strict: bool = False
+    strict: bool = True
     reentrant: bool = False
     limit: int | None = None
     timeout_s: float = math.inf  # The longest time for one attempt, and for the release.

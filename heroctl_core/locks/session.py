@@ -120,9 +120,9 @@ class LockSession:
         finally:
             acquisition.cancel()
 
-    def list_held_names(self) -> set[str]:
-        """Return the names of the locks that this process holds."""
-        return {lock.name for lock in self._held.copy().values() if lock.is_held}
+    def holds_lock(self) -> bool:
+        """Check whether this process holds any lock."""
+        return any(lock.is_held for lock in self._held.copy().values())
 
     def wake(self) -> None:
         """Wake all waiters, so that each checks whether it should keep waiting."""

@@ -125,19 +125,14 @@ class CoordinationMixin:
         self._declarations[label] = declarations
         return declarations
 
-    def _list_running(self) -> set[str]:
-        """Name the tasks, elections, controllers and locks that `close` would end."""
+    def _has_running_work(self) -> bool:
+        """Check whether `close` would end a task, an election, a controller or a lock."""
         detect_fork()
-        controllers = vars(self).get("_controllers", ())
-        running = {f"controller {each._spec.name}" for each in controllers if not each._is_closed}
+        if any(not each._is_closed for each in vars(self).get("_controllers", ())):
+            return True
         if "_lock_session" not in vars(self):
-            return running
-        elections = {each._name for each in self._elections if each._is_open()}
-        for name in elections:
-            task = name.removeprefix(TASK_LOCK_PREFIX)
-            running.add(f"election {name}" if task == name else f"task {task}")
-        locks = self._lock_session.list_held_names() - elections
-        return running | {f"lock {name}" for name in locks}
+            return False
+        return any(each._is_open() for each in self._elections) or self._lock_session.holds_lock()
 
     def _get_lock_session(self) -> LockSession:
         detect_fork()
@@ -170,7 +165,7 @@ class CoordinationMixin:
         ttl_s: float = 15.0,
         wait_s: float | None = None,
         note: str = "",
-        strict: bool = False,
+        strict: bool = True,
         reentrant: bool = False,
     ) -> Lock:
         """Acquire a cluster-wide lock, blocking until it is free and earlier callers were served.
@@ -184,8 +179,8 @@ class CoordinationMixin:
             ttl_s: How long the lock outlives its last renewal, from 5 to 120 seconds.
             wait_s: How long to wait for the lock, or None to wait indefinitely.
             note: Free text that `heroctl lock list` shows.
-            strict: Raise LockLost at the end of the block if the lock was lost, instead of logging
-                a warning.
+            strict: Whether the end of the block raises LockLost if the lock was lost. False only
+                logs a warning.
             reentrant: If the calling thread already holds the lock, share that acquisition.
 
         Returns:
@@ -210,7 +205,7 @@ class CoordinationMixin:
         ttl_s: float = 15.0,
         wait_s: float | None = None,
         note: str = "",
-        strict: bool = False,
+        strict: bool = True,
     ) -> Lock:
         """Acquire one of `limit` cluster-wide slots, waiting in line until one is free.
 
@@ -222,8 +217,8 @@ class CoordinationMixin:
             ttl_s: How long the slot outlives its last renewal, from 5 to 120 seconds.
             wait_s: How long to wait for the slot, or None to wait indefinitely.
             note: Free text that `heroctl lock list` shows.
-            strict: Raise LockLost at the end of the block if the slot was lost, instead of logging
-                a warning.
+            strict: Whether the end of the block raises LockLost if the slot was lost. False only
+                logs a warning.
 
         Returns:
             The lock of the slot. Use it in a `with` block to release it.
@@ -266,7 +261,7 @@ class CoordinationMixin:
 
         Raises:
             Invalid: The name, `ttl_s` or `note` is not valid.
-            UsageError: `work` is not a synchronous function.
+            UsageError: `work` is not a synchronous function, or has unsuitable parameters.
         """
         if not callable(work):
             raise UsageError(f"the election's work is {quote(work)}, not a function")
@@ -308,9 +303,8 @@ class CoordinationMixin:
         Each duration is a number of seconds or a timedelta.
 
         An optional first parameter keeps a default that is plain data, such as `dry_run=False`,
-        unless it is named `run` or annotated as ActiveRun. The run replaces any other default,
-        including None; without that name or annotation, a warning is logged. To keep such a
-        default, register `lambda: function()`.
+        unless it is named `run` or annotated as ActiveRun. Without that name or annotation, any
+        other default is refused, including None. To keep it, register `lambda: function()`.
 
         ```python
         @cp.task("invoices", "0 3 * * *", zone="Europe/Berlin")
@@ -337,7 +331,7 @@ class CoordinationMixin:
         Raises:
             Invalid: The name, the schedule or an option is not valid.
             UsageError: `max_s` or `grace_s` is not valid, the function is a coroutine function or
-                needs more arguments, the task is already registered, or `close()` was called.
+                has unsuitable parameters, the task is already registered, or `close()` was called.
         """
         from ...locks.work import RUN, adapt_blocking_work
         from ...tasks.declaration import (  # This loads croniter.

@@ -48,7 +48,7 @@ S = TypeVar("S")
 # The results of `within` share these methods, or `close` would miss their locks and threads.
 _SHARED_METHODS: Final = (
     *("_get_lock_session", "_get_blocking", "_register_election"),
-    *("task", "control", "_end_coordination", "_list_running", "_get_declarations"),
+    *("task", "control", "_end_coordination", "_has_running_work", "_get_declarations"),
 )
 
 
@@ -166,7 +166,7 @@ class AsyncClient(EndpointMixin, ClientCoordination, HidesNames):
         """Return a client with a different timeout that shares this client's connections.
 
         Closing the result closes this client. So does leaving the result's block, unless another
-        block of this client is open.
+        block of this client is open, or the client had locks or running work when the block began.
 
         Args:
             seconds: The longest time that each call may take, up to one day.
@@ -350,12 +350,10 @@ class AsyncClient(EndpointMixin, ClientCoordination, HidesNames):
         return f"<{type(self).__name__} of {self._addresses}>"
 
     async def __aenter__(self) -> Self:
-        self._blocks.enter(self._list_running if self._is_view else frozenset)
+        self._blocks.enter(is_in_use=self._is_view and self._has_running_work())
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if not self._is_view:
-            self._blocks.exit()
-        elif not self._blocks.exit_view(self._list_running):
-            return
-        await self.close()
+        is_last_use = self._blocks.exit()
+        if is_last_use or not self._is_view:
+            await self.close()

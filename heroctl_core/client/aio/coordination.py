@@ -118,8 +118,8 @@ class ClientCoordination:
     def _get_lock_session(self) -> LockSession:
         return self._blocking._get_lock_session()
 
-    def _list_running(self) -> set[str]:
-        return self._blocking._list_running() if "_blocking" in vars(self) else set()
+    def _has_running_work(self) -> bool:
+        return "_blocking" in vars(self) and self._blocking._has_running_work()
 
     def _acquire(self, request: LockRequest) -> PendingEntry[AsyncLock]:
         return PendingEntry(partial(acquire_lock, self._get_lock_session(), request))
@@ -142,7 +142,7 @@ class ClientCoordination:
         ttl_s: float = 15.0,
         wait_s: float | None = None,
         note: str = "",
-        strict: bool = False,
+        strict: bool = True,
         reentrant: bool = False,
     ) -> PendingEntry[AsyncLock]:
         """Acquire a cluster-wide lock with `async with` or `await`; see `ControlPlane.lock`.
@@ -154,8 +154,8 @@ class ClientCoordination:
             ttl_s: How long the lock outlives its last renewal, from 5 to 120 seconds.
             wait_s: How long to wait for the lock, or None to wait indefinitely.
             note: Free text that `heroctl lock list` shows.
-            strict: Raise LockLost at the end of the block if the lock was lost, instead of logging
-                a warning.
+            strict: Whether the end of the block raises LockLost if the lock was lost. False only
+                logs a warning.
             reentrant: If the calling task already holds the lock, share that acquisition.
 
         Returns:
@@ -179,7 +179,7 @@ class ClientCoordination:
         ttl_s: float = 15.0,
         wait_s: float | None = None,
         note: str = "",
-        strict: bool = False,
+        strict: bool = True,
     ) -> PendingEntry[AsyncLock]:
         """Acquire one of `limit` cluster-wide slots, waiting in line until one is free.
 
@@ -191,8 +191,8 @@ class ClientCoordination:
             ttl_s: How long the slot outlives its last renewal, from 5 to 120 seconds.
             wait_s: How long to wait for the slot, or None to wait indefinitely.
             note: Free text that `heroctl lock list` shows.
-            strict: Raise LockLost at the end of the block if the slot was lost, instead of logging
-                a warning.
+            strict: Whether the end of the block raises LockLost if the slot was lost. False only
+                logs a warning.
 
         Returns:
             The lock of the slot. Use it in an `async with` block to release it.

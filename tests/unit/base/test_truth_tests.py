@@ -39,7 +39,6 @@ DAMAGED = VerifiedDestination("far", 0, 0, None, (BackupProblem("damaged", "a", 
 def _forget_logged_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(truth_tests, "_denial_logged", threading.Lock())
     truth_tests._checked_tests.clear()
-    truth_tests._logged_lines.clear()
 
 
 @pytest.fixture
@@ -53,7 +52,12 @@ def node(tmp_path: Path) -> Iterator[ControlPlane]:
     ("positive", "negative", "advice"),
     [
         (Setting("a", True, 1, 1, 0, 0), Setting("a", False, 1, 1, 0, 0), "get_value"),
+        *(
+            (Setting("a", 1, 1, 1, 0, 0), Setting("a", value, 1, 1, 0, 0), ".value")
+            for value in (0, "", [], {}, None)
+        ),
         (CallResult(1), CallResult(1, False), ".result"),
+        (CallResult(1, 1), CallResult(1, 0), ".result"),
         (TaskRun(0, 0, 0, TaskRunState.DONE), TaskRun(0, 0, 0, TaskRunState.FAILED), ".state"),
         (Applied(1), Rejected("conflict", "", 1), "isinstance"),
         (VerificationReport(()), VerificationReport((DAMAGED,)), ".ok"),
@@ -65,25 +69,24 @@ def node(tmp_path: Path) -> Iterator[ControlPlane]:
         ),
     ],
 )
-def test_negative_result_stays_true_and_is_logged_once_for_each_line(
-    positive: object, negative: object, advice: str, caplog: pytest.LogCaptureFixture
+def test_truth_test_of_a_negative_result_is_refused(
+    positive: object, negative: object, advice: str
 ) -> None:
     assert positive
-    assert not caplog.records
-    for _ in range(3):
-        assert negative
-        assert negative
-    assert len(caplog.messages) == 2
-    assert all(text.startswith(__file__) and advice in text for text in caplog.messages)
+    with pytest.raises(TypeError, match=f"ambiguous; use .*{advice}.*`is not None`"):
+        bool(negative)
 
 
 @pytest.mark.process
-def test_existence_tests_of_the_library_are_not_logged(
-    node: ControlPlane, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_existence_tests_of_the_library_are_not_refused(node: ControlPlane) -> None:
     node.task("a", "@yearly", retries=1, backoff_s=0)(lambda: 1 / 0)
     assert node.tasks.run_and_wait("a").state == TaskRunState.FAILED
-    assert "always true" not in caplog.text
+    node.settings.put("off", False)
+    with Client(node.address) as client:
+        for cp in (node, client):
+            assert cp.settings.get_value("off", True) is False
+            with cp.settings.follow() as cache:
+                assert cache.get_value("off", True) is False
 
 
 @pytest.mark.process
@@ -131,17 +134,15 @@ def test_correct_tests_of_a_denial_are_silent_and_their_cache_is_limited(
 
 
 @pytest.mark.process
-def test_lock_that_was_not_awaited_is_logged(
-    node: ControlPlane, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_truth_test_of_a_lock_that_was_not_awaited_is_refused(node: ControlPlane) -> None:
     async def main() -> None:
         async with AsyncClient(node.address) as cp:
             async with await asyncio.create_task(cp.lock("a")):
-                assert "always true" not in caplog.text
-            assert cp.lock("a", wait_s=0)
+                pass
+            with pytest.raises(TypeError, match="nothing has been acquired"):
+                bool(cp.lock("a", wait_s=0))
 
     asyncio.run(main())
-    assert "nothing has been acquired" in caplog.text
 
 
 @pytest.mark.process

@@ -22,6 +22,7 @@ from heroctl_core import (
     Client,
     ControlPlane,
     Extension,
+    Lock,
     NotApplied,
     OutcomeUnknown,
     Unreachable,
@@ -182,15 +183,39 @@ def test_async_view_closes_only_as_the_outermost_block(node: ControlPlane) -> No
     asyncio.run(main())
 
 
-def test_view_warns_if_it_ends_what_was_started_outside(
-    node: ControlPlane, caplog: pytest.LogCaptureFixture
-) -> None:
-    client = Client(f"unix:{node.config.socket_path()}")
-    client.task("mails", "0 3 * * *")(print)
-    client.lock("outside")
-    with client.within(60) as view:
-        view.lock("inside")
-    assert "closes cp, which ends lock outside, task mails;" in caplog.text
+@pytest.mark.parametrize(
+    "start",
+    [
+        lambda cp: cp.lock("a"),
+        lambda cp: cp.task("mails", "0 3 * * *")(print),
+        lambda cp: cp.elect("pool", lambda lock: lock.lost.wait()),
+        lambda cp: cp.control("web", lambda key, context: None, keys=list),
+    ],
+    ids=["lock", "task", "election", "controller"],
+)
+def test_view_closes_nothing_that_was_started_before_its_block(tmp_path: Path, start: Any) -> None:
+    with (
+        closing(ControlPlane.open(data_dir=tmp_path)) as node,
+        closing(Client(node.address)) as client,
+    ):
+        for cp in (client, node):
+            started = start(cp)
+            with cp.within(60) as view:
+                view.settings.list()
+            assert cp._has_running_work()
+            if isinstance(started, Lock):
+                started.release()
+
+
+def test_async_view_keeps_a_lock_from_before_its_block(node: ControlPlane) -> None:
+    async def main() -> None:
+        cp = AsyncClient(f"unix:{node.config.socket_path()}")
+        async with await cp.lock("a") as lock, cp.within(60):
+            pass
+        assert not lock.lost.is_set()
+        await cp.close()
+
+    asyncio.run(main())
 
 
 def test_thread_does_not_inherit_the_deadline() -> None:

@@ -190,14 +190,27 @@ def test_lock_object_cannot_be_entered_again_or_shared(cp: Plane) -> None:
 def test_lost_lock_is_reported_when_its_block_ends(
     cp: Plane, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with cp.lock("lost"):
+    with cp.lock("lost", strict=False):
         cp.locks.drop("lost", now=True)
     assert "lock lost was lost before its block ended" in caplog.text
-    with pytest.raises(LockLost, match="revoked"), cp.lock("lost", strict=True):
+    with pytest.raises(LockLost, match="revoked"), cp.lock("lost"):
         cp.locks.drop("lost", now=True)
-    with pytest.raises(KeyError), cp.lock("lost", strict=True):
+    with pytest.raises(LockLost, match="revoked"), cp.semaphore("lost", limit=1) as slot:
+        cp.locks.drop(slot.name, now=True)
+    with cp.semaphore("lost", limit=1, strict=False) as slot:
+        cp.locks.drop(slot.name, now=True)
+
+
+@pytest.mark.parametrize(
+    ("error", "raised"),
+    [(KeyError(), KeyError), (SystemExit(3), SystemExit), (SystemExit(0), LockLost)],
+)
+def test_lost_lock_replaces_only_a_successful_exit(
+    cp: Plane, error: BaseException, raised: type[BaseException]
+) -> None:
+    with pytest.raises(raised), cp.lock("lost"):
         cp.locks.drop("lost", now=True)
-        raise KeyError
+        raise error
 
 
 def test_nested_acquisition_fails_unless_it_is_reentrant(cp: Plane) -> None:
@@ -335,11 +348,18 @@ def test_asyncio_lock_call_cannot_be_shared_or_used_again(address: str) -> None:
 def test_asyncio_loss_can_be_awaited_or_waited_for_in_a_thread(address: str) -> None:
     async def main(cp: AsyncClient) -> None:
         with pytest.raises(LockLost):
-            async with cp.lock("aio", ttl_s=5, strict=True) as lock:
+            async with cp.lock("aio", ttl_s=5) as lock:
                 assert not await lock.lost.wait(0.01)
                 waits = lock.lost.wait(WAIT_S), asyncio.to_thread(lock.lost.wait, WAIT_S)
                 *results, _ = await asyncio.gather(*waits, cp.locks.drop("aio", now=True))
         assert results == [True, True]
+        with pytest.raises(LockLost):
+            async with cp.semaphore("aio", limit=1) as slot:
+                await cp.locks.drop(slot.name, now=True)
+                await slot.lost.wait(WAIT_S)
+        async with cp.lock("aio", strict=False) as lock:
+            await cp.locks.drop("aio", now=True)
+            await lock.lost.wait(WAIT_S)
 
     run_with_client(address, main)
 

@@ -36,7 +36,7 @@ def cp(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
 
 
 def wait_until_nothing_runs(cp: Any) -> None:
-    wait(lambda: not cp._list_running() and not cp.locks.list())
+    wait(lambda: not cp._has_running_work() and not cp.locks.list())
 
 
 @pytest.mark.parametrize("kind", STARTS)
@@ -128,7 +128,7 @@ def test_handles_of_the_async_client_end_with_any_block(cp: Any) -> None:
                     pytest.fail("the block was entered")
             async with client.elect("c", lead) as election:
                 await asyncio.to_thread(wait, lambda: election.is_leader)
-            await asyncio.to_thread(wait, lambda: not client._list_running())
+            await asyncio.to_thread(wait, lambda: not client._has_running_work())
 
     asyncio.run(main())
     wait_until_nothing_runs(cp)

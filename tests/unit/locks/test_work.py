@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core import ActiveRun, AsyncClient, Client, ControlPlane
+from heroctl_core import ActiveRun, AsyncClient, Client, ControlPlane, UsageError
 from heroctl_core.locks.work import LOCK, RUN, adapt_arguments
 from tests.harness.polling import DEADLINE_S
 
@@ -81,9 +81,8 @@ def test_plain_default_is_kept(default: object) -> None:
         lambda lock=False: lock,  # A task is not offered a lock.
     ],
 )
-def test_any_callable_keeps_its_default(work: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_any_callable_keeps_its_default(work: Any) -> None:
     assert call(work) is False
-    assert not caplog.records
 
 
 @pytest.mark.parametrize(
@@ -98,9 +97,8 @@ def test_any_callable_keeps_its_default(work: Any, caplog: pytest.LogCaptureFixt
         forward(wraps(send)(lambda first: first)),
     ],
 )
-def test_function_that_wants_the_run_gets_it(work: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_function_that_wants_the_run_gets_it(work: Any) -> None:
     assert call(work) is OFFERED
-    assert not caplog.records
 
 
 def test_parameter_named_lock_gets_the_lock() -> None:
@@ -108,18 +106,17 @@ def test_parameter_named_lock_gets_the_lock() -> None:
 
 
 @pytest.mark.parametrize(
-    ("work", "warning"),
+    ("work", "message"),
     [
-        (lambda user=None: user, "`user` receives the ActiveRun"),
-        (forward(lambda output=print: output), "`output` receives"),
-        (wraps(send_to)(lambda *args: send_to("ann", *args)), "`dry_run` may receive"),
+        (lambda user=None: user, "`user` would receive the ActiveRun"),
+        (forward(lambda output=print: output), "`output` would receive"),
+        (wraps(send_to)(lambda *args: send_to("ann", *args)), "`dry_run` could receive"),
         (lambda *args, **kwargs: send(*args, **kwargs), "takes any arguments"),
     ],
 )
-def test_doubtful_case_is_logged(work: Any, warning: str, caplog: pytest.LogCaptureFixture) -> None:
-    assert call(work) is OFFERED
-    [message] = caplog.messages
-    assert warning in message
+def test_function_whose_default_could_be_replaced_is_refused(work: Any, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        adapt_arguments("task a", work, RUN)
 
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated immediately")
@@ -179,3 +176,27 @@ def test_async_client_keeps_defaults(node: ControlPlane) -> None:
             assert [await seen.get(), await seen.get()] == [False, False]
 
     asyncio.run(main())
+
+
+@pytest.mark.process
+def test_every_api_refuses_to_replace_a_default_and_starts_nothing(node: ControlPlane) -> None:
+    def remind(customer: object = None) -> None: ...
+
+    async def remind_later(customer: object = None) -> None: ...
+
+    def check(cp: Any, work: object) -> None:
+        for register in (cp.task("a", "@yearly"), partial(cp.elect, "b")):
+            with pytest.raises(UsageError, match="`customer` would receive"):
+                register(work)
+        assert not cp._has_running_work()
+
+    async def main() -> None:
+        async with AsyncClient(node.address) as cp:
+            check(cp, remind_later)
+
+    asyncio.run(main())
+    with Client(node.address) as client:
+        for cp in (node, client):
+            with pytest.raises(UsageError, match="`customer` would receive the Context"):
+                cp.control("c", lambda key, customer=None: None, keys=list)
+            check(cp, remind)
