@@ -373,7 +373,7 @@ class StorageUnavailable(StorageError):
 
 
 class PartialCopy(StorageError):
-    """The snapshot was saved locally, but at least one remote copy failed."""
+    """The data was saved locally, but at least one backup destination does not have it."""
 
     reason = "partial_copy"
 

@@ -18,6 +18,7 @@ from hypothesis.internal.conjecture import providers
 
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core.node import process_end
 from tests.harness import default_tier
 from tests.harness.default_ports import claim_default_ports, forbid_default_ports
 from tests.harness.default_schedules import wait_out_default_schedules
@@ -65,6 +66,12 @@ def pytest_configure() -> None:
         # Hypothesis also draws constants from all imported modules, so the examples of a fixed seed
         # would depend on which tests ran before.
         providers._get_local_constants = lambda: providers._local_constants
+
+
+def pytest_unconfigure() -> None:
+    """Keep the exit from closing the nodes that tests have abandoned to imitate a crash."""
+    for closer in list(process_end._closers):
+        closer._unregister()
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -16,7 +16,7 @@ from heroctl_core.base.ownership import chown_to_match_owner
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.model import Api
-from heroctl_core.errors import NotApplied, Unreachable
+from heroctl_core.errors import NotApplied, PartialCopy, Unreachable
 
 from ..cluster import connection, local
 from ..terminal import output
@@ -68,18 +68,29 @@ def _reset_tokens_offline(machine: local.LocalMachine) -> TokenWrittenJson:
         config = replace(config, api=Api(socket=config.api.socket))
     with (
         _hand_over_files_afterward(directory),
+        _warn_of_failed_upload(),
         ControlPlane.open(
             config, data_dir=None if config else directory, wait_s=_STARTUP_TIMEOUT_S
         ) as plane,
     ):
         try:
-            return plane.acl.reset(actor=operator(os.getuid(), get_login_name())).to_json()
+            written = plane.acl.reset(actor=operator(os.getuid(), get_login_name()))
         except NotApplied as error:
             error.hint = (
                 "start the other nodes first; if they are permanently lost: heroctl snapshot "
                 "restore FILE --force-bootstrap --revoke-tokens, then heroctl acl bootstrap"
             )
             raise
+    return written.to_json()
+
+
+@contextmanager
+def _warn_of_failed_upload() -> Iterator[None]:
+    """Continue if the node's last upload fails, because the new token can be shown only once."""
+    try:
+        yield
+    except PartialCopy as error:
+        output.warn(f"{error.message}; start the server, which uploads them")
 
 
 @contextmanager

@@ -284,6 +284,25 @@ def signal_group(group: int, number: int) -> bool:
     return True
 
 
+def is_signal_caught(number: int) -> bool:
+    """Check for a handler, including one of C code that `signal` does not know. Linux only."""
+    match = re.search(r"^SigCgt:\s*(\w+)", read_proc("self/status") or "", re.MULTILINE)
+    return match is not None and bool(int(match[1], 16) >> (number - 1) & 1)
+
+
+def set_exit_status(status: int) -> None:
+    """Replace the status of a process that is exiting, once Python has finished its shutdown.
+
+    Python ignores whatever an `atexit` function raises. `os._exit` would skip the remaining ones,
+    and lose what open files have buffered. This therefore makes `_exit` an exit function of C.
+    """
+    with suppress(ImportError, OSError, AttributeError):
+        import ctypes
+
+        libc = ctypes.CDLL(None)
+        libc["__cxa_atexit"](libc["_exit"], ctypes.c_void_p(status), None)
+
+
 def owns_terminal() -> bool:
     """Check whether this process runs in the foreground of a terminal, so that it may prompt."""
     if IS_WINDOWS:

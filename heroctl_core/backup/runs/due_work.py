@@ -10,6 +10,7 @@ due follows from the backup records, so a close with nothing due sends no reques
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -75,16 +76,23 @@ class DueWork:
         if not self._is_finishing:
             raise Interrupted("this node is closing")
 
-    def finish(self) -> None:
-        """Wait for one attempt at each due step, until the current deadline."""
+    def finish(self, has_time: Callable[[], bool]) -> None:
+        """Wait for one attempt at each due step, for as long as `has_time` returns True."""
         try:
             if self._is_run_due():
-                _wait_for_new_rounds([self.planner_rounds])
+                _wait_for_new_rounds([self.planner_rounds], has_time)
             self._is_finishing = True  # Until now, the unfinished run would have blocked retention.
-            due = [e for e in self._locations if e.is_snapshot_missing() or e.is_pass_due()]
-            _wait_for_new_rounds([self._locations[each] for each in due])
+            # Progress may have extended the wait beyond the caller's deadline.
+            with limit_waits_until(time.monotonic() + max(limit_wait(math.inf), _READ_TIMEOUT_S)):
+                due = [e for e in self._locations if e.is_snapshot_missing() or e.is_pass_due()]
+            _wait_for_new_rounds([self._locations[each] for each in due], has_time)
         finally:
             self._is_finishing = False
+
+    def list_without_snapshot(self) -> list[str]:
+        """Return the locations that have no good copy of the last run's snapshot."""
+        with limit_waits_until(time.monotonic() + _READ_TIMEOUT_S):
+            return [each.name for each in self._locations if each.is_snapshot_missing()]
 
     def warn_if_unfinished(self) -> None:
         """Log what is still due, because a short program never raises an alert."""
@@ -112,11 +120,11 @@ class DueWork:
             )
 
 
-def _wait_for_new_rounds(threads: Sequence[Rounds]) -> None:
+def _wait_for_new_rounds(threads: Sequence[Rounds], has_time: Callable[[], bool]) -> None:
     """Wake the threads, and wait until each has completed a round that began after this call."""
     begun = {rounds: rounds.begun for rounds in threads}
     for rounds in threads:
         rounds.wakeup.set()
     # This polls, because a signal handler may interrupt it, which could leave a lock acquired.
-    while any(each.completed <= begun[each] for each in threads) and limit_wait(_POLL_S):
+    while any(each.completed <= begun[each] for each in threads) and has_time():
         time.sleep(_POLL_S)

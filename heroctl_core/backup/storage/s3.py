@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
@@ -31,6 +32,7 @@ from .base import (
     no_progress,
 )
 from .s3_errors import S3RetryPolicy
+from .sent_bytes import record_sent_bytes
 
 if TYPE_CHECKING:
     from .s3_client import S3Client
@@ -86,8 +88,9 @@ class S3Storage:
 
         check_object_name(name)
         options = self._build_put_options({DIGEST: hashlib.sha256(data).hexdigest()})
+        progress = partial(record_sent_bytes, self.name)
         with self._translate_invalid_responses():
-            Upload(self._client, self._config.prefix, name, options, no_progress).upload_bytes(data)
+            Upload(self._client, self._config.prefix, name, options, progress).upload_bytes(data)
 
     def _build_put_options(self, metadata: Mapping[str, str]) -> PutOptions:
         """Return the `put_object` parameters for metadata and server-side encryption."""

@@ -441,11 +441,25 @@ class CoordinationMixin:
         )
         return abandon_if_cancelled(controller)
 
+    def _compute_stop_timeout_s(self) -> float:
+        """Return the seconds that `close` may take with the current tasks and elections."""
+        from ...locks.stop_timeout import compute_stop_timeout_s
+
+        return compute_stop_timeout_s(
+            (runner._grace_s for runner in list(self._task_runners.values())),
+            (each._request.ttl_s for each in list(self._elections) if each._thread.is_alive()),
+        )
+
+    def _stop_tasks(self) -> list[StoppingWork]:
+        """Start no further runs of tasks, and return the tasks to wait for."""
+        detect_fork()
+        return [runner.begin_shutdown() for runner in list(self._task_runners.values())]
+
     def _stop_starting_work(self) -> list[StoppingWork]:
         """Start no further runs of tasks and controllers, and return all work to wait for."""
         detect_fork()
         self._is_closing = True
-        works = [runner.begin_shutdown() for runner in list(self._task_runners.values())]
+        works = self._stop_tasks()
         works += [each._begin_shutdown() for each in vars(self).get("_controllers", ())]
         covered = {work.election for work in works}
         return works + [each._describe_work() for each in self._elections if each not in covered]

@@ -19,7 +19,7 @@ from heroctl_core.backup.continuous import final_upload
 from heroctl_core.backup.continuous.sender import SegmentSender
 from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.backup.storage.directory import DirectoryStorage
-from heroctl_core.errors import NotApplied, StorageUnavailable
+from heroctl_core.errors import NotApplied, PartialCopy, StorageUnavailable
 from heroctl_core.node import runner
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
@@ -114,8 +114,8 @@ def test_close_retries_the_first_snapshot_and_the_changes(
     assert not service.list_lost()
 
 
-def test_hanging_destination_is_logged_and_does_not_delay_the_other(
-    service: RecoveringService, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+def test_hanging_destination_is_reported_and_does_not_delay_the_other(
+    service: RecoveringService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = service.open()
     service.store_first_write(node)
@@ -133,15 +133,15 @@ def test_hanging_destination_is_logged_and_does_not_delay_the_other(
     # The time is up by then, so the last check for damage may find the engine busy.
     monkeypatch.setattr(final_upload, "read_evidence", Mock(side_effect=NotApplied("no response")))
     service.write(node)
-    node.close()
+    with pytest.raises(PartialCopy, match=r"its last writes are not confirmed at far\n"):
+        node.close()
     closed.set()
-    assert "its last writes are not confirmed at far;" in caplog.text
     assert node._wiring.backups.find_final_revision() is None
     assert not service.read_latest("near")[1]
 
 
 def test_close_names_a_destination_that_cannot_restore_the_last_writes(
-    service: RecoveringService, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    service: RecoveringService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(SelfRepair, "run_due", lambda _: None)  # The node closes before a repair.
     node = service.open()
@@ -150,8 +150,8 @@ def test_close_names_a_destination_that_cannot_restore_the_last_writes(
         (service.directory / "far" / archive.name).unlink()
     assert [*node.continuous_backup.flush().behind] == ["far"]  # This records the loss.
     service.write(node)
-    node.close()
-    assert "its last writes are not confirmed at far;" in caplog.text
+    with pytest.raises(PartialCopy, match=r"its last writes are not confirmed at far\n"):
+        node.close()
     assert not service.read_latest("near")[1]
 
 

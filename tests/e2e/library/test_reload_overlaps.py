@@ -8,7 +8,7 @@ import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock, patch
@@ -24,7 +24,7 @@ from heroctl_core.backup.runs.scheduler import Scheduler
 from heroctl_core.base.threads import is_library_thread
 from heroctl_core.catalogue.records.declarations import FLUSH
 from heroctl_core.config.model import AlertChannel, Secret
-from heroctl_core.errors import FileFault, NodeFault, OutcomeUnknown, UsageError
+from heroctl_core.errors import FileFault, NodeFault, OutcomeUnknown, PartialCopy, UsageError
 from heroctl_core.node import runner
 from heroctl_core.node.backups import assembly
 from heroctl_core.node.backups.services import NodeBackups
@@ -181,12 +181,14 @@ def test_close_during_a_reload_uploads_without_recover_too(service, hold_reload,
 
 
 @pytest.mark.parametrize("step", mark_others_long(STEPS, "building"))
-def test_reload_that_outlasts_close_starts_nothing(service, hold_reload, monkeypatch, caplog, step):
+def test_reload_that_outlasts_close_starts_nothing(service, hold_reload, monkeypatch, step):
     node = service.open()
     hold, reload = hold_reload(node, step)
     service.write(node)
     monkeypatch.setattr(runner, "_REQUESTS_END_S", 0.2)
-    node.close()
+    has_backups = step in ("before stopping", "alerts")
+    with nullcontext() if has_backups else pytest.raises(PartialCopy, match="were not running"):
+        node.close()
     files = list_files(node.config.node.data_dir)
     threads = list_library_threads()
     hold.release.set()
@@ -194,11 +196,9 @@ def test_reload_that_outlasts_close_starts_nothing(service, hold_reload, monkeyp
     assert list_files(node.config.node.data_dir) == files
     assert list_library_threads() <= threads
     node.close()
-    if step in ("before stopping", "alerts"):
+    if has_backups:
         assert not service.list_lost()
     else:
-        [error] = list_errors(caplog)
-        assert "closing while its backups are not running" in error
         assert node._wiring.backups.find_final_revision() is None
 
 
@@ -295,7 +295,7 @@ def test_closed_node_starts_no_work(service):
     assert list_files(service.directory) == files
 
 
-def test_reload_retries_continuous_backup_and_close_reports_its_failure(service, caplog):
+def test_reload_retries_continuous_backup_and_close_reports_its_failure(service):
     node = service.open()
     fail = patch.object(assembly, "Spool", side_effect=FileFault("no room"))
     with fail, pytest.raises(FileFault):
@@ -305,8 +305,8 @@ def test_reload_retries_continuous_backup_and_close_reports_its_failure(service,
     service.store_first_write(node)
     with fail, pytest.raises(FileFault):
         node.reload(change_config(node, 41))
-    node.close()
-    assert "closing while its backups are not running" in list_errors(caplog)[-1]
+    with pytest.raises(PartialCopy, match="its backups were not running"):
+        node.close()
 
 
 def test_flush_during_a_reload_waits_for_the_new_uploader(service, hold_reload, pool):

@@ -25,7 +25,7 @@ from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.backup.storage.parallel import call_in_parallel
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.errors import NotApplied
+from heroctl_core.errors import NotApplied, PartialCopy
 from heroctl_core.node import runner
 from heroctl_core.node.restores import confirmation
 from heroctl_core.recovery.automatic.sign_of_life import open_sign
@@ -48,9 +48,9 @@ class Script:
         finish = due_work.DueWork.finish
         run_due = RunPlanner.run_due
 
-        def finish_and_notify(work):
+        def finish_and_notify(work, has_time):
             self.is_closing = True
-            finish(work)
+            finish(work, has_time)
 
         def run_when_closing(planner):
             return run_due(planner) if self.is_closing else None
@@ -147,7 +147,7 @@ def test_final_sign_follows_the_snapshot_that_is_taken_while_closing(script):
 
 
 def test_periodic_tasks_cannot_write_after_the_last_upload(script, monkeypatch):
-    def check_threads(_):
+    def check_threads(*_):
         for tasks in (cp._wiring.periodic_tasks, cp._wiring.reseal_task):
             stopped.append(tasks._stopped.is_set())
 
@@ -173,27 +173,27 @@ def test_hanging_destination_gets_no_time_for_due_work(script, monkeypatch, capl
     monkeypatch.setattr(sender, "upload_and_confirm", lambda *_: may_continue.wait(DEADLINE_S))
     monkeypatch.setattr(runner, "_UPLOAD_ENDS_S", 0.5)
     try:
-        script.run()
+        with pytest.raises(PartialCopy, match="its last writes are not confirmed at"):
+            script.run()
     finally:
         may_continue.set()
     assert not script.is_closing  # The due work has not begun.
-    assert "its last writes are not confirmed at" in caplog.text
     assert "before its due snapshot is stored" in caplog.text
 
 
-def test_write_that_arrives_during_the_due_work_is_reported(script, monkeypatch, caplog):
+def test_write_that_arrives_during_the_due_work_is_reported(script, monkeypatch):
     script.run()
-    with script.open(0) as cp:
-        monkeypatch.setattr(due_work.DueWork, "finish", lambda _: cp.settings.put("late", 1))
-    [warning] = list_warnings(caplog)
-    assert "its last writes are not confirmed at" in warning
+    cp = script.open(0)
+    monkeypatch.setattr(due_work.DueWork, "finish", lambda *_: cp.settings.put("late", 1))
+    with pytest.raises(PartialCopy, match="its last writes are not confirmed at"):
+        cp.close()
 
 
-def test_writes_that_cannot_be_checked_are_reported(script, monkeypatch, caplog):
+def test_writes_that_cannot_be_checked_are_reported(script, monkeypatch):
     busy = NotApplied("the engine did not respond")
     monkeypatch.setattr(final_upload.FinalUpload, "_list_behind", Mock(side_effect=busy))
-    script.run()
-    assert "its last writes may not be stored: the engine did not respond" in caplog.text
+    with pytest.raises(PartialCopy, match="may not be stored: the engine did not respond"):
+        script.run()
 
 
 def test_script_that_only_reads_logs_no_warning(script, caplog):
@@ -264,8 +264,9 @@ def test_retention_that_outlasts_the_close_is_reported_and_continued(script, mon
     assert list_warnings(caplog) == [warning]
 
 
-def test_snapshot_that_uses_up_the_time_is_reported(script, monkeypatch, caplog):
+def test_snapshot_that_is_postponed_is_only_logged(script, monkeypatch, caplog):
     may_continue = threading.Event()
+    script.run()
     monkeypatch.setattr(Runner, "finish", lambda *_: may_continue.wait(DEADLINE_S))
     monkeypatch.setattr(runner, "_DUE_WORK_ENDS_S", 0.5)
     try:

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,6 +16,7 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
+from heroctl_core.backup.continuous.closing_timer import ClosingTimer
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.records.backup_records import Archive, CopyState, Verdict
 from heroctl_core.catalogue.records.declarations import STARTED_TEST
@@ -110,7 +112,8 @@ def test_closed_backup_services_start_no_test(
 ) -> None:
     with open_node() as node:
         wait(lambda: children)
-        node._wiring.backups.close()  # A shutdown stops the periodic tasks only later.
+        # A shutdown stops the periodic tasks only later.
+        node._wiring.backups.close(ClosingTimer(time.monotonic(), 0), DEADLINE_S, None)
         node._wiring.backups.begin_restore_test()
         assert STARTED_TEST.read(node.backups) is None
 

@@ -16,7 +16,7 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -31,8 +31,9 @@ from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.base import companions
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.model import Storage
-from heroctl_core.errors import StorageUnavailable
+from heroctl_core.errors import PartialCopy, StorageUnavailable
 from heroctl_core.node.opening import wait_for_quorum
+from heroctl_core.node.process_end import AutoCloser
 from heroctl_core.raft import runtime
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.network import callers
@@ -181,7 +182,8 @@ class SiteMachine:
         """Stop the node without letting it upload anything more."""
         self.is_dead = True
         if self._node is not None:
-            self._node.close()
+            with suppress(PartialCopy):  # A server only logs it.
+                self._node.close()
             self._node = None
         end_process(self.name)
 
@@ -284,6 +286,8 @@ def open_site(seed: str, directory: Path) -> Iterator[SimulatedSite]:
             patch.object(runtime, "Transport", _UnpluggedTransport),
             # Simulated processes must share no thread, because a crash halts all of its own.
             patch.multiple(companions, _IDLE_MAX=0, _idle=[]),
+            # A simulated process neither exits nor receives signals.
+            patch.object(AutoCloser, "register", lambda _: None),
             patch.object(socket.socket, "connect", connect),
             patch.object(callers, "listen_for_caller", lambda *_: None),
             patch.object(node_options, "_check_can_listen", lambda _: None),

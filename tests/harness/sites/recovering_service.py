@@ -14,7 +14,7 @@ import pytest
 from heroctl_core import Client, ControlPlane, generate_key_file
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.errors import HeroctlError
+from heroctl_core.errors import HeroctlError, PartialCopy
 from heroctl_core.node.opening import resolve_config
 from heroctl_core.node.restores import automatic_recovery, confirmation
 from heroctl_core.recovery.automatic import rules
@@ -23,6 +23,11 @@ from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.polling import wait
+
+
+def close_despite_failed_upload(node: ControlPlane) -> None:
+    with suppress(PartialCopy):
+        node.close()
 
 
 class RecoveringService:
@@ -53,7 +58,10 @@ class RecoveringService:
         return {"data_dir": data_dir, "key_file": str(self.key), "backup": backup, "recover": True}
 
     def open(self, **arguments: Any) -> ControlPlane:
-        return self._stack.enter_context(ControlPlane.open(**self.build_arguments() | arguments))
+        """Open a node. A test that relies on its last upload must close it."""
+        node = ControlPlane.open(**self.build_arguments() | arguments)
+        self._stack.callback(close_despite_failed_upload, node)
+        return node
 
     def open_cluster(self) -> list[ControlPlane]:
         """Return three members whose state is stored, with the leader last."""

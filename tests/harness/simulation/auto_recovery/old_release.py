@@ -37,8 +37,8 @@ def _begin_without_mark(mark: StartMark, *arguments: Any) -> None:
     mark.end()
 
 
-def _close_without_due_work(backups: NodeBackups, extra_upload_s: float, _: object) -> None:
-    _close_backups(backups, extra_upload_s, None)
+def _close_without_due_work(backups: NodeBackups, timer: Any, upload_s: float, _: object) -> None:
+    _close_backups(backups, timer, upload_s, None)
 
 
 _OLD_RULES: Final[tuple[tuple[object, str, Callable[..., object]], ...]] = (

@@ -8,14 +8,13 @@ from unittest.mock import Mock
 
 from heroctl_core.backup.runs.due_work import DueWork
 from heroctl_core.base.cancellation import raise_if_cancelled
-from heroctl_core.base.deadlines import limit_waits_until
 from heroctl_core.errors import NotApplied
 from tests.harness.polling import DEADLINE_S
 
 
 def finish(work):
-    with limit_waits_until(time.monotonic() + DEADLINE_S):
-        work.finish()
+    until_s = time.monotonic() + DEADLINE_S
+    work.finish(lambda: time.monotonic() < until_s)
 
 
 def test_task_follows_the_planners_round_and_is_cancelled_when_the_wait_ends():

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from heroctl_core.backup.continuous.closing_timer import ClosingTimer
 from heroctl_core.backup.continuous.final_upload import FinalUpload
 from heroctl_core.backup.continuous.segment_writer import SegmentWriter
 from heroctl_core.backup.continuous.service import ContinuousBackupService
@@ -81,13 +82,18 @@ class Site:
         self.node.replicator.status = lambda: status
 
 
+def start_timer():
+    return ClosingTimer(time.monotonic(), 0)
+
+
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     monkeypatch.setattr(Scheduler, "start", lambda _: None)  # No snapshot is taken.
     data_dir = DataDirectory.open(tmp_path / "data", node_name=CLUSTER, cluster_name=CLUSTER)
     site = Site(tmp_path, data_dir)
-    with closing(data_dir), closing(site.backups):
+    with closing(data_dir):
         yield site
+        site.backups.close(start_timer(), 0, None)
 
 
 @pytest.fixture
@@ -236,7 +242,7 @@ def test_only_an_unconfirmed_node_without_writes_skips_the_last_upload(
     elif write == "pending":
         site.node.replicator.stall()
         gate.propose(b"command", b"request")
-    site.backups.store_last_writes(gate, DEADLINE_S)
+    site.backups.store_last_writes(gate, start_timer(), DEADLINE_S)
     assert final_upload.called is is_needed
 
 
@@ -252,7 +258,7 @@ def test_closing_node_warns_if_its_only_snapshot_is_damaged(site, monkeypatch, c
         finding = DamageFinding("snapshot", "a", 1, 0, 1, 1, "verification")
         change_damage(site.node.backups, "far", lambda damage: damage.add([finding]))
     assert site.backups.request_first_snapshot()  # Damage must not delay the next start.
-    site.backups.close()
+    site.backups.close(start_timer(), 0, None)
     assert ("before its due snapshot is stored intact" in caplog.text) is is_damaged
 
 
@@ -286,7 +292,7 @@ def test_only_a_sole_node_waits_for_its_due_work(
         case "members":
             site.set_status(members=site.node.replicator.status().members * 2)
     site.backups.start()
-    site.backups.close(0, None if situation == "interrupted" else time.monotonic() + DEADLINE_S)
+    site.backups.close(start_timer(), 0, None if situation == "interrupted" else DEADLINE_S)
     assert finish.called is does_work
     assert ("before its due snapshot" in caplog.text) is warns
 
@@ -297,6 +303,6 @@ def test_close_does_not_wait_for_an_uploader_that_an_interrupted_close_has_stopp
     site.backups.start()
     monkeypatch.setattr(Scheduler, "close", Mock(side_effect=[KeyboardInterrupt, None]))
     with pytest.raises(KeyboardInterrupt):
-        site.backups.close()
-    site.backups.store_last_writes(WriteGate(site.node.replicator), DEADLINE_S)
+        site.backups.close(start_timer(), 0, None)
+    site.backups.store_last_writes(WriteGate(site.node.replicator), start_timer(), DEADLINE_S)
     assert not final_upload.called
