@@ -46,13 +46,18 @@ SHORT_INTERVALS: Final[Mapping[str, object]] = {
 }
 
 
-def install(offset_file: Path, constants: Mapping[str, object]) -> None:
-    """Replace `constants`, and add the seconds in `offset_file` to this process's wall clock."""
+def replace_constants(constants: Mapping[str, object]) -> None:
+    """Set each constant, which is named by its module's path, in this process."""
     for path, value in constants.items():
         module_name, _, name = path.rpartition(".")
         module = pkgutil.resolve_name(module_name)
         assert hasattr(module, name), f"{path} does not exist"
         setattr(module, name, value)
+
+
+def install(offset_file: Path, constants: Mapping[str, object]) -> None:
+    """Replace `constants`, and add the seconds in `offset_file` to this process's wall clock."""
+    replace_constants(constants)
     _evaluate_alerts_when_read()
     _hold_backups_while_time_is_skipped()
     for name in ("fsync", "fdatasync"):  # Only a power cut could notice a missing sync.

@@ -9,7 +9,7 @@ import ssl
 import threading
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from email.utils import formatdate
 from http.client import HTTPSConnection
@@ -143,7 +143,12 @@ class _Handler(BaseHTTPRequestHandler):
     """The handler for one client connection."""
 
     protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
     faults: S3Faults
+
+    def handle(self) -> None:
+        with suppress(ConnectionError, ssl.SSLEOFError):  # A killed client abandons its requests.
+            super().handle()
 
     def proxy_request(self) -> None:
         fault = self.faults.record_request(f"{self.command} {self.path}", self.headers.items())

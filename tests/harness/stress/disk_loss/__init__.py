@@ -1,0 +1,1 @@
+"""`scripts/faults disk-loss`, whose method and checks `__main__.py` describes."""
