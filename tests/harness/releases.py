@@ -18,10 +18,8 @@ from tests.harness.checkouts import install_pure, run
 from tests.harness.paths import VECTORS
 
 _ARCHIVES = VECTORS / "sources"
-RELEASES = {
-    version: _ARCHIVES / f"release-{version}.tar.xz"
-    for version in ("0.1.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0")
-}
+_VERSIONS = ("0.1.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0")
+RELEASES = {version: _ARCHIVES / f"release-{version}.tar.xz" for version in _VERSIONS}
 # The data and clients of every release are tested, but only this one runs in mixed clusters.
 LATEST = RELEASES["0.11.0"]
 
