@@ -25,7 +25,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -40,11 +40,13 @@ from heroctl_core import Client, ControlPlane
 from heroctl_core.base import codec
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.client.blocking import backend
+from heroctl_core.config.model import Backup
 from heroctl_core.interpreter import dedicate_process
 from heroctl_core.raft import runtime
 from heroctl_core.raft.network.transport import Transport
 from heroctl_core.server.http import dispatcher
 from heroctl_core.server.http.admission import FairQueue
+from tests.harness.polling import wait
 
 _WARM_UP_REQUESTS: Final = 14  # These fill the row's history of versions.
 _BURSTS: Final = 5
@@ -275,29 +277,39 @@ def _count_usual_work(lockstep: Lockstep, request: Callable[[], object]) -> Work
     return max(samples, key=samples.count)
 
 
-def count_requests() -> dict[str, Work]:
-    """Start a cluster, and count a write, a write through a follower and a linearizable read."""
+def count_requests(
+    size: int = 3, *, backup: Backup | None = None, recover: bool = False
+) -> dict[str, Work]:
+    """Start three nodes or one, and count a write, a write through a follower and a read."""
     lockstep = Lockstep()
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="heroctl-bench-"))
         stack.enter_context(_install(lockstep))
-        configs = build_configs(Path(directory), 3)
-        planes = [stack.enter_context(ControlPlane.open(config, wait_s=0)) for config in configs]
+        configs = [
+            replace(config, cluster=replace(config.cluster, recover=recover))
+            for config in build_configs(Path(directory), size, backup=backup)
+        ]
+        planes = [
+            stack.enter_context(ControlPlane.open(config, socket=True, bootstrap=size == 1, wait_s=0))
+            for config in configs
+        ]
         for plane in planes:
             wait_until_ready(plane)
+        if backup is not None:  # The first snapshot must not run during the counts.
+            wait(planes[0].backups.pruned)
         with Client(f"unix:{configs[0].socket_path()}") as local:
             token = local.request("POST", "/v1/acl/bootstrap", body={}).body["token"]
         stack.enter_context(lockstep.control_loops())
         lockstep.run_idle(3.0)  # The work that follows a start ends, including any election.
         planes.sort(key=lambda plane: plane.status().raft.role != "leader")
-        lockstep.order_engines(*(plane.config.raft.listen for plane in planes))
+        if size > 1:
+            lockstep.order_engines(*(plane.config.raft.listen for plane in planes))
         leader = stack.enter_context(Client(planes[0].config.api.listen, token=token)).jobs
-        follower = stack.enter_context(Client(planes[1].config.api.listen, token=token)).jobs
-        return {
-            "write": _count_usual_work(lockstep, lambda: leader.put("a", make_value())),
-            "follower": _count_usual_work(lockstep, lambda: follower.put("a", make_value())),
-            "read": _count_usual_work(lockstep, lambda: leader.get("a")),
-        }
+        work = {"write": _count_usual_work(lockstep, lambda: leader.put("a", make_value()))}
+        if size > 1:
+            follower = stack.enter_context(Client(planes[1].config.api.listen, token=token)).jobs
+            work["follower"] = _count_usual_work(lockstep, lambda: follower.put("a", make_value()))
+        return work | {"read": _count_usual_work(lockstep, lambda: leader.get("a"))}
 
 
 def main() -> None:

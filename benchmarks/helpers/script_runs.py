@@ -85,7 +85,7 @@ class ScriptMachine:
         bucket = self._bucket
         bucket.latency_s = LATENCY_S
         bucket.requests.clear()
-        with _undo_changes(self._objects), _undo_changes(self._disk):
+        with undo_changes(self._objects), undo_changes(self._disk):
             started_s = time.monotonic()
             with self._start(_SCRIPT, environment, self._build_arguments(is_continuous)) as process:
                 assert process.stdout is not None
@@ -135,7 +135,7 @@ def open_script_machine() -> Iterator[ScriptMachine]:
 
 
 @contextmanager
-def _undo_changes(directory: Path) -> Iterator[None]:
+def undo_changes(directory: Path) -> Iterator[None]:
     """Put a directory back afterwards. For MinIO's files, that is faster than new uploads."""
     directory.mkdir(mode=0o700, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as name:

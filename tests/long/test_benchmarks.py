@@ -44,6 +44,7 @@ RUNS: Final = {
     "continuous": SmallRun(),
     "costs": SmallRun(),
     "diff": SmallRun(),
+    "diskless": SmallRun(),
     "embedded": SmallRun(),
     "etcd": SmallRun("--rounds 1", omitted="baseline|cpu|answers"),
     "failover": SmallRun("--rounds 1 --timeouts-ms 1000", omitted=r"^\d|_300"),
