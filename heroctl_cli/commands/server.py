@@ -46,7 +46,8 @@ _log = logging.getLogger("heroctl.server")
 @click.option(
     "--bootstrap",
     is_flag=True,
-    help="Create a new single-node cluster if the data directory is empty.",
+    help="Create a new single-node cluster if the data directory is empty, and its "
+    "destinations have no backups of that cluster.",
 )
 @click.pass_obj
 def run_server(settings: output.CliSettings, path: Path, *, bootstrap: bool) -> None:
@@ -119,8 +120,9 @@ def _could_found_cluster(config: Config, *, bootstrap: bool) -> bool:
 def _prevent_restart_if_lost(data_dir: Path) -> Iterator[None]:
     """Turn a failure into a refusal, which systemd does not restart, if `data_dir` is lost.
 
-    If the directories of all nodes were deleted, the restarted nodes would form an empty cluster.
-    Any error counts, because a write may fail before the node notices the loss.
+    If the directories of all nodes were deleted, the restarted nodes would form an empty cluster,
+    unless they found its backups. Any error counts, because a write may fail before the node
+    notices the loss.
     """
     original = data_dir.stat()
     try:

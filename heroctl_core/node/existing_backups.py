@@ -18,7 +18,7 @@ from ..backup.storage.factory import CHANGES, CLAIMS
 from ..base.files import wrap_os_errors
 from ..base.formatting import shell_quote
 from ..config.destinations import format_destination, format_recover_command
-from ..config.model import DEFAULT_CONFIG_FILE, Cluster, Config, Storage
+from ..config.model import DEFAULT_CONFIG_FILE, Config, Storage
 from ..errors import HeroctlError, RecoveryError, StorageError
 from ..recovery.automatic.destinations import read_destinations
 
@@ -68,7 +68,7 @@ class ExistingBackups:
     def _format_recover(self) -> str:
         """Return the command that needs no configuration file."""
         config = self.config
-        words = [] if config.cluster.name == Cluster().name else ["--cluster", config.cluster.name]
+        words = ["--cluster", config.cluster.name]
         # The last key file is the one that the restored node uses.
         for key_file in reversed(config.backup.encryption_key_file):
             words += ["--key-file", str(key_file.absolute())]

@@ -1,8 +1,9 @@
 """The record of a cluster with the same name, over whose backups this one started empty.
 
-That happens when all disks are lost and the nodes restart. The record applies until an operator
-decides, with a restore or with `--accept-older`. See backup/conflicts/timeline_monitor.py for the
-detection.
+An empty node refuses to found a cluster beside such backups, so that takes a destination which
+showed none at the first start, as with a mistyped prefix or a disk that was not mounted. The record
+applies until an operator decides, with a restore or with `--accept-older`. See
+backup/conflicts/timeline_monitor.py for the detection.
 """
 
 from __future__ import annotations
@@ -31,28 +32,19 @@ class EarlierCluster:
     cluster_id: str
     stored_ms: int
 
-    def describe_backups(self) -> str:
-        """Say that the backups exist, as part of a sentence."""
+    def format_restore_command(self) -> str:
+        """Return the command that restores its latest state into the new cluster."""
         return (
-            f"there are backups of cluster {self.name}, the newest from {rfc3339(self.stored_ms)}"
+            "heroctl snapshot restore --latest --online "
+            f"--confirm-cluster {shell_quote(self.cluster_id)}"
         )
 
-    def format_restore_command(self, *, is_running: bool = True) -> str:
-        """Return the command that restores its latest state into the new cluster."""
-        if is_running:
-            return (
-                "heroctl snapshot restore --latest --online "
-                f"--confirm-cluster {shell_quote(self.cluster_id)}"
-            )
-        return f"heroctl snapshot restore --latest --confirm-cluster {shell_quote(self.cluster_id)}"
-
-    def format_warning(self, *, is_running: bool = True) -> str:
+    def format_warning(self) -> str:
         """Return the warning for the new cluster. It ends with the restore command."""
-        # Starting a server would store a backup of the empty cluster next to the existing ones.
-        when = "" if is_running else " before starting any node"
         return (
-            f"{WARNING_PREFIX}, but {self.describe_backups()}. If that cluster was lost, restore "
-            f"it{when}: {self.format_restore_command(is_running=is_running)}"
+            f"{WARNING_PREFIX}, but there are backups of cluster {self.name}, the newest from "
+            f"{rfc3339(self.stored_ms)}. If that cluster was lost, restore it: "
+            f"{self.format_restore_command()}"
         )
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from heroctl_core import Client, ControlPlane
 from heroctl_core.config.model import Cluster, Config, Raft
-from heroctl_core.errors import LogFull, NodeFault, NoLeader, UsageError
+from heroctl_core.errors import LogFull, NodeFault, NoLeader, NotApplied, UsageError
 from heroctl_core.node.restores import offline
 from heroctl_core.raft.consensus import core_callbacks
 from heroctl_core.raft.consensus.node import RaftNode
@@ -215,15 +215,16 @@ def test_restart_without_a_quorum_serves_the_whole_state(outage: Outage, tmp_pat
     assert saved.stale and saved.revision == node.revision
 
 
-def test_only_a_node_that_may_found_a_cluster_answers_as_empty(tmp_path: Path) -> None:
-    cluster = ThreeNodes(tmp_path)
-    with ControlPlane.open(cluster.config("n0"), wait_s=0) as founder:
-        assert founder.settings.list(**STALE) == []
-        founder.lifecycle.join(cluster.addresses["n1"])
-        wait(lambda: founder._runtime.machine.is_incomplete)
-    config = cluster.config("n1", cluster=Cluster(name="test", bootstrap_expect=0))
-    with ControlPlane.open(config, wait_s=0) as joiner, pytest.raises(NoLeader, match=REFUSAL):
-        joiner.settings.list(**STALE)
+@pytest.mark.parametrize("expect", [None, 0], ids=["may found a cluster", "only joins"])
+def test_node_without_a_cluster_refuses_stale_reads_and_caches(
+    tmp_path: Path, expect: int | None
+) -> None:
+    config = ThreeNodes(tmp_path).config("n0", cluster=Cluster("test", bootstrap_expect=expect))
+    with ControlPlane.open(config, wait_s=0) as node:
+        with pytest.raises(NoLeader, match=REFUSAL):
+            node.settings.list(**STALE)
+        with pytest.raises(NotApplied):
+            node.within(0.1).settings.follow("app/")
 
 
 @pytest.fixture

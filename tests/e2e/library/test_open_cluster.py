@@ -20,6 +20,7 @@ from heroctl_core.node.opening import resolve_config
 from heroctl_core.raft.consensus.elections import Timing
 from heroctl_core.raft.interface import Mode
 from tests.harness.forked import run_command
+from tests.harness.operators.empty_start import run_printed_restore
 from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import s3_server
@@ -182,10 +183,14 @@ def test_standalone_node_backs_up_to_a_bucket_and_notices_a_lost_disk(
             wait(lambda: node.backups.archives())
             node.settings.put("last", 1)
             wait(lambda: not node.continuous_backup.flush().behind)
-            assert "there are backups" not in str(node.status().warnings)
         assert list((server.directory / "prod").rglob("*.piece"))
-        with ControlPlane.open(data_dir=tmp_path / "new", key_file=key_file, backup=url) as node:
-            assert "new, empty cluster, but there are backups" in str(node.status().warnings)
+        arguments = {"data_dir": tmp_path / "new", "key_file": key_file, "backup": url}
+        with pytest.raises(RecoveryError, match="there are backups") as caught:
+            ControlPlane.open(**arguments)
+        assert "unused prefix" in str(caught.value.hint)
+        run_printed_restore(str(caught.value.hint), "heroctl")
+        with ControlPlane.open(**arguments) as node:
+            assert node.settings.get("last").value == 1
 
 
 @pytest.mark.parametrize(
