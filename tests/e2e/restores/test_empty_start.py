@@ -93,6 +93,7 @@ def test_server_without_the_flag_prints_the_restore_too() -> None:
     run_printed_restore(str(caught.value.hint), "prod")
     with open_node(bootstrap=False) as node:
         assert node.settings.get("invoice").value == 7
+    assert list(STORE.glob("*-g2-*.tar.gz")), "backups must resume even for a short script"
 
 
 def test_fresh_start_keeps_the_backups_and_moves_nothing_else() -> None:
