@@ -15,6 +15,7 @@ import logging
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cache
 from time import monotonic, sleep
 from typing import Final, Protocol
 
@@ -102,6 +103,27 @@ def wait_for_work(
     for work in in_grace:
         work.withdraw()
     return user_code_ended_s
+
+
+def wait_for_runs(works: Sequence[StoppingWork], start_upload: Callable[[], None]) -> None:
+    """Let task runs finish before the `atexit` functions, which may still need the node."""
+
+    def handle_overrun() -> None:
+        start_upload()
+        _log_atexit_order_once()
+
+    if any(work.list_other_threads() for work in works):
+        start_upload()  # The platform may kill the process during the wait.
+    wait_for_work(works, handle_overrun)
+
+
+@cache
+def _log_atexit_order_once() -> None:
+    log.warning(
+        "a task run has outlasted its grace period and may be lost. The exit waits for runs before "
+        "it calls atexit functions; if one of those stops the task, call it in the SIGTERM handler "
+        "or in a `finally` block of the main thread instead"
+    )
 
 
 def _is_grace_over(work: StoppingWork) -> bool:

@@ -145,6 +145,10 @@ class CoordinationMixin:
 
     def _register_election(self, election: Election) -> None:
         self._elections.append(election)
+        self._close_at_process_end()
+
+    def _close_at_process_end(self) -> None:
+        """Make sure that the process does not end without `close`, because work has started."""
 
     def _get_held_lock(self, name: str) -> Any:
         return cast("Any", self).locks.get(name)
@@ -436,6 +440,7 @@ class CoordinationMixin:
         declarations.end_redefined(reconcile)
         controller = Controller(cast("Any", self), spec, self.elect if elect else None)
         self._controllers.append(controller)
+        self._close_at_process_end()
         declarations.add(
             Declaration(reconcile, lambda: not controller._is_closed, controller.close)
         )

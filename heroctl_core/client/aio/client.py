@@ -47,7 +47,7 @@ S = TypeVar("S")
 
 # The results of `within` share these methods, or `close` would miss their locks and threads.
 _SHARED_METHODS: Final = (
-    *("_get_lock_session", "_get_blocking", "_register_election"),
+    *("_get_lock_session", "_get_blocking", "_register_election", "_delay_process_end"),
     *("task", "control", "_end_coordination", "_has_running_work", "_get_declarations"),
 )
 
@@ -330,6 +330,10 @@ class AsyncClient(EndpointMixin, ClientCoordination, HidesNames):
         It waits for running tasks, controllers and elected work, and for the writes that were
         passed to `submit`. After those, it takes at most eight seconds.
         """
+        with self._delay_process_end():
+            await self._close()
+
+    async def _close(self) -> None:
         self._stop_starting_work()
         await self._drain_pipeline()  # They must not arrive after the next leader's.
         await self._end_coordination()

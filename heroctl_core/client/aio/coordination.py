@@ -10,6 +10,7 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import wait
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypedDict, TypeVar, Unpack, cast
 
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from ...tasks.runner import ActiveRun
     from ...values.rows import HeldLock
     from ..async_run import AsyncActiveRun
-    from ..blocking.coordination import ClientCoordination as Threads
+    from ..blocking.coordination import RemoteCoordination as Threads
     from .groups import AsyncGroups
 
 W = TypeVar(
@@ -105,7 +106,7 @@ class ClientCoordination:
 
     @atomic_cached_property
     def _blocking(self) -> Threads:
-        from ..blocking.coordination import ClientCoordination as Threads
+        from ..blocking.coordination import RemoteCoordination as Threads
 
         threads = Threads()
         threads._addresses = self._addresses
@@ -283,6 +284,9 @@ class ClientCoordination:
             return work
 
         return register_task_function
+
+    def _delay_process_end(self) -> AbstractContextManager[None]:
+        return nullcontext()  # Its work needs the event loop, so only the program can close it.
 
     def _stop_starting_work(self) -> None:
         if "_blocking" in vars(self):

@@ -48,7 +48,7 @@ S = TypeVar("S")
 
 # The results of `within` share these methods, or `close` would miss their locks and threads.
 _SHARED_METHODS: Final = (
-    *("_get_lock_session", "_get_blocking", "_register_election"),
+    *("_get_lock_session", "_get_blocking", "_register_election", "_delay_process_end"),
     *("task", "control", "_end_coordination", "_has_running_work", "_get_declarations"),
 )
 
@@ -331,6 +331,10 @@ class Client(EndpointMixin, ClientCoordination, HidesNames):
         It waits for running tasks, controllers and elected work, and for the writes that were
         passed to `submit`. After those, it takes at most eight seconds.
         """
+        with self._delay_process_end():
+            self._close()
+
+    def _close(self) -> None:
         self._stop_starting_work()
         self._drain_pipeline()  # They must not arrive after the next leader's.
         self._end_coordination()

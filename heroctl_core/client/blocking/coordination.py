@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING
 
 from ...base.properties import atomic_cached_property
 from ...catalogue.coordination.api import CoordinationMixin
 
 if TYPE_CHECKING:
+    from ...base.process_end import AutoCloser
     from ..remote_locks import RemoteLocks, RemoteTasks
     from .calls import ClientTransport
 
 
-class ClientCoordination(CoordinationMixin):
+class RemoteCoordination(CoordinationMixin):
     """The `lock`, `elect` and `task` methods of `CoordinationMixin`, backed by HTTP."""
 
     _addresses: str
@@ -45,3 +47,31 @@ class ClientCoordination(CoordinationMixin):
             self._remote_tasks.close()
         if "_remote_locks" in vars(self):
             self._remote_locks.close()
+
+
+class ClientCoordination(RemoteCoordination):
+    """The coordination of a `Client`, which closes with its process once it has started work."""
+
+    def close(self) -> None:
+        """Close the client. `Client` implements this."""
+        raise NotImplementedError
+
+    @atomic_cached_property
+    def _auto_closer(self) -> AutoCloser:
+        from ...base.process_end import AutoCloser
+
+        return AutoCloser(
+            self.close, self._finish_runs, self._compute_stop_timeout_s, survives_fork=False
+        )
+
+    def _close_at_process_end(self) -> None:
+        if not self._is_closing:
+            self._auto_closer.register()
+
+    def _delay_process_end(self) -> AbstractContextManager[None]:
+        return self._auto_closer.closing() if "_auto_closer" in vars(self) else nullcontext()
+
+    def _finish_runs(self) -> None:
+        from ...locks.shutdown import wait_for_runs
+
+        wait_for_runs(self._stop_tasks(), start_upload=lambda: None)

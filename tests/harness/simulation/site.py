@@ -29,11 +29,11 @@ from heroctl_core import ControlPlane
 from heroctl_core.backup.storage import factory, watchdog
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.base import companions
+from heroctl_core.base.process_end import AutoCloser
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import PartialCopy, StorageUnavailable
 from heroctl_core.node.opening import wait_for_quorum
-from heroctl_core.node.process_end import AutoCloser
 from heroctl_core.raft import runtime
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.network import callers

@@ -1,4 +1,4 @@
-"""Close the nodes and `connect` clients that are still open when their process ends.
+"""Close the nodes and clients that are still open when their process ends.
 
 At a normal exit, running tasks finish first, while thread pools still work. An `atexit` function
 then closes each node or client, and a failure makes the exit status 1.
@@ -21,23 +21,17 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
-from ..base import portable
-from ..base.threads import is_library_thread
 from ..errors import PartialCopy
-from . import early_exit
-
-if TYPE_CHECKING:
-    from ..locks.shutdown import StoppingWork
+from . import early_exit, portable
+from .threads import is_library_thread
 
 _UNWIND_S: Final = 1.0  # The main thread has this long to reach `close` after SIGTERM.
 _SIGTERM_STATUS: Final = 128 + signal.SIGTERM
-
-log: Final = logging.getLogger("heroctl")
 
 
 class _Process:
@@ -73,20 +67,15 @@ class AutoCloser:
         if self not in _closers:
             _closers[self] = None
             atexit.register(self._close_at_exit)
-            early_exit.register(self._finish_runs)
+            early_exit.register(self._finish_runs_at_exit)
         _prepare_multiprocessing_child(os.getpid())
         _install_handler()
-
-    def renew_after_fork(self) -> None:
-        """Do for a forked child what `register` has done for its parent."""
-        if self in _closers:
-            self.register()
 
     def _unregister(self) -> None:
         if self in _closers:
             _closers.pop(self, None)
             atexit.unregister(self._close_at_exit)
-            early_exit.unregister(self._finish_runs)
+            early_exit.unregister(self._finish_runs_at_exit)
 
     @contextmanager
     def closing(self) -> Iterator[None]:
@@ -107,6 +96,10 @@ class AutoCloser:
                 self._unregister()
                 _finish_if_all_closed()
 
+    def _finish_runs_at_exit(self) -> None:
+        if _Process.is_terminating or not early_exit.may_program_continue():
+            self._finish_runs()
+
     def _close_at_exit(self) -> None:
         try:
             self._close()
@@ -117,28 +110,6 @@ class AutoCloser:
         except Exception:
             _fail_process()
             raise
-
-
-def wait_for_runs(works: Sequence[StoppingWork], start_upload: Callable[[], None]) -> None:
-    """Let task runs finish before the `atexit` functions, which may still need the node."""
-    from ..locks.shutdown import wait_for_work
-
-    def handle_overrun() -> None:
-        start_upload()
-        _log_atexit_order_once()
-
-    if any(work.list_other_threads() for work in works):
-        start_upload()  # The platform may kill the process during the wait.
-    wait_for_work(works, handle_overrun)
-
-
-@cache
-def _log_atexit_order_once() -> None:
-    log.warning(
-        "a task run has outlasted its grace period and may be lost. The exit waits for runs before "
-        "it calls atexit functions; if one of those stops the task, call it in the SIGTERM handler "
-        "or in a `finally` block of the main thread instead"
-    )
 
 
 def _print_error(error: PartialCopy) -> None:

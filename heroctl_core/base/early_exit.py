@@ -18,7 +18,7 @@ _functions: Final[dict[Callable[[], None], None]] = {}
 
 
 def register(function: Callable[[], None]) -> None:
-    """Call `function` when the main thread ends, unless the program continues without it."""
+    """Call `function` when the main thread ends."""
     _install_hook()
     _functions[function] = None
 
@@ -37,12 +37,11 @@ def _install_hook() -> None:
 
 
 def _call_functions() -> None:
-    if _functions and not _may_program_continue():
-        for function in reversed(list(_functions)):
-            function()
+    for function in reversed(list(_functions)):
+        function()
 
 
-def _may_program_continue() -> bool:
+def may_program_continue() -> bool:
     """Check for threads and processes that Python waits for. A task's threads are daemons."""
     ending = (threading.main_thread(), threading.current_thread())
     if any(not thread.daemon and thread not in ending for thread in threading.enumerate()):
