@@ -1,6 +1,5 @@
 """Add a schedule with `app.py NAME CRON [ZONE]`, or run all of them with `app.py`."""
 
-import signal
 import sys
 import time
 from contextlib import ExitStack
@@ -15,7 +14,6 @@ def send_report(name: str, due: float) -> None:
     print(f"report {name} {due}", flush=True)
 
 
-signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 with ExitStack() as caches, Client() as cp:  # The last run ends before its cache is closed.
     if sys.argv[1:]:
         set_schedule(cp, *sys.argv[1:])

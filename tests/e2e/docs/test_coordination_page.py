@@ -22,11 +22,11 @@ PAGE = (ROOT / "docs/how-to/coordination.md").read_text("utf-8")
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 # This imitates gunicorn: it forks workers, and each one calls the hook.
 ARBITER = """
-import os, runpy, signal, sys, types
+import os, runpy, signal
 hooks = runpy.run_path("gunicorn.conf.py")
 for _ in range(hooks["workers"]):
     if os.fork() == 0:
-        hooks["post_worker_init"](types.SimpleNamespace(handle_exit=lambda *_: sys.exit()))
+        hooks["post_worker_init"](None)
         signal.pause()
 signal.pause()
 """

@@ -117,26 +117,12 @@ def test_metrics_are_deterministic() -> None:
 
 
 EXAMPLES = ROOT / "examples"
-HANDLER = "signal.signal(signal.SIGTERM, lambda *_: sys.exit())"
-SERVER_HOOKS = ("lifespan=", "cleanup_ctx", "def worker_exit")
 STOP_TIMEOUT_S = 45  # A task's grace period and cleanup, and the rest of `close()`.
 
 
-def test_every_program_has_a_handler_or_a_shutdown_hook() -> None:
-    programs = []
-    for path in EXAMPLES.rglob("*.py"):
-        if path.parent.name != "patroni":  # It is a plugin, and Patroni handles the signal.
-            files = [path, *path.parent.glob("gunicorn.conf.py")]
-            programs.append("".join(file.read_text() for file in files))
-    for page in ROOT.glob("docs/tutorials/*.md"):
-        programs += re.findall(r"^```python.*?^```", page.read_text(), re.S | re.M)
-    opens = re.compile(
-        r"from heroctl_core .*(ControlPlane\.open|\b(Async)?Client\(|connect\()", re.S
-    )
-    programs = list(filter(opens.search, programs))
-    assert len(programs) > 8
-    for program in programs:
-        assert any(text in program for text in (HANDLER, *SERVER_HOOKS)), program
+def test_no_program_of_the_manual_needs_a_signal_handler() -> None:
+    paths = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *EXAMPLES.rglob("*.py")]
+    assert [path for path in paths if "signal.signal(" in path.read_text()] == []
 
 
 @pytest.mark.parametrize(
