@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
+import math
 import os
 import subprocess
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -25,13 +28,16 @@ from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.backup.storage.parallel import call_in_parallel
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.errors import NotApplied, PartialCopy
+from heroctl_core.errors import NotApplied, OutcomeUnknown, PartialCopy
+from heroctl_core.locks import stop_timeout
 from heroctl_core.node import runner
 from heroctl_core.node.restores import confirmation
 from heroctl_core.recovery.automatic.sign_of_life import open_sign
 from tests.harness.clock import AdjustableClock
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.servers.s3_server import s3_server
+
+IDLE_LIMIT_S = 2.0  # A shortened time for which `close` waits without progress.
 
 
 class Script:
@@ -179,6 +185,47 @@ def test_hanging_destination_gets_no_time_for_due_work(script, monkeypatch, capl
         may_continue.set()
     assert not script.is_closing  # The due work has not begun.
     assert "before its due snapshot is stored" in caplog.text
+
+
+def slow_down_uploads(monkeypatch, is_complete):
+    """Make each segment's upload send bytes until `is_complete`, and `close` wait only for that."""
+    upload = sender.upload_and_confirm
+    sent_bytes = itertools.count(step=final_upload._PROGRESS_BYTES)
+
+    def upload_slowly(*arguments):
+        wait(is_complete)
+        return upload(*arguments)
+
+    monkeypatch.setattr(sender, "upload_and_confirm", upload_slowly)
+    monkeypatch.setattr(final_upload, "count_sent_bytes", lambda _: next(sent_bytes))
+    monkeypatch.setattr(runner, "_UPLOAD_ENDS_S", IDLE_LIMIT_S)
+    monkeypatch.setattr(runner, "_RECOVER_UPLOAD_ENDS_S", IDLE_LIMIT_S)
+
+
+@pytest.mark.parametrize("recover", [False, True])
+def test_close_waits_for_an_upload_that_makes_progress(script, monkeypatch, recover):
+    script.run(recover=recover)
+    segments = script.list_objects("*.piece", "backups/changes")
+    with script.open(0, recover=recover) as cp:
+        ends_s = math.inf
+        slow_down_uploads(monkeypatch, lambda: time.monotonic() > ends_s)
+        with suppress(OutcomeUnknown):  # With `recover`, the write waits for the same upload.
+            cp.within(1).settings.put("slow", True)
+        wait(lambda: cp.settings.get_value("slow", False))
+        ends_s = time.monotonic() + 2 * IDLE_LIMIT_S
+    assert script.list_objects("*.piece", "backups/changes") != segments
+
+
+def test_progress_does_not_extend_close_beyond_the_stop_timeout(script, monkeypatch):
+    may_continue = threading.Event()
+    script.run()
+    slow_down_uploads(monkeypatch, may_continue.is_set)
+    monkeypatch.setattr(stop_timeout, "_MINIMUM_S", runner._STOP_RESERVE_S + 1)
+    try:
+        with pytest.raises(PartialCopy, match="its last writes are not confirmed at"):
+            script.run(0)
+    finally:
+        may_continue.set()
 
 
 def test_write_that_arrives_during_the_due_work_is_reported(script, monkeypatch):
