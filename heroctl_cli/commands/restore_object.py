@@ -84,6 +84,7 @@ def restore_object(
         applied = applying.ApplyResult()
         try:
             if not dry_run:
+                applying.confirm_unchanged(client, steps)
                 applying.execute_plan(client, steps, applied)
         except HeroctlError:
             if applied.rows:

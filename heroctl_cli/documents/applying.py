@@ -147,6 +147,15 @@ def validate_plan(
     checks.validate_steps(client, [*writes, *record_steps], on_progress)
 
 
+def confirm_unchanged(client: Client, steps: Sequence[PlanStep]) -> None:
+    """Wait as a write would, if there is nothing to write.
+
+    The command may repeat one whose writes a sole node with `recover` has not uploaded yet.
+    """
+    if not select_write_steps(steps):
+        TypedApi(client).check([])
+
+
 def execute_plan(
     client: Client,
     steps: Sequence[PlanStep],

@@ -257,10 +257,14 @@ def check_operations(
 ) -> CheckJson:
     """Report which of the operations would be rejected, without writing anything.
 
-    An operation may depend on what the preceding ones write.
+    An operation may depend on what the preceding ones write. Without operations, a sole node with
+    `recover` responds once its backup has every earlier write.
     """
     limit = limits.API_OPERATIONS
     items = list(parse_operations(operations, "check", "put delete", _CHECK_KINDS, limit))
+    if not items:
+        node._command_writer.wait_for_backup()
+        return {"items": []}
     view = node.view()
     # Denied operations are rejected without reading any rows.
     allowed = [item for item in items if _is_operation_permitted(actor, item)]
