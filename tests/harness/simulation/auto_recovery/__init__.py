@@ -29,14 +29,20 @@ row, and first starts that wake or return beside their successor. A sole node ma
 until it has finished starting. The rules are:
 
 - A kill at any step of `open` needs no operator.
-- While the buckets accept signs, a node that has opened or accepted a write has removed its mark.
+- While the buckets accept signs, a node that has opened with a snapshot has removed its mark.
 - After a suspended start wakes, exactly one node serves.
 
+Waiting writes (waiting_writes.py) include kills at each step of an upload, uploads that arrive
+during a successor's start, and two first starts that overlap. This rule holds in every deploy,
+unless the node is of an earlier release or has `writes_wait` turned off:
+
+- A sole node loses no acknowledged write, however it dies. "It exists already" acknowledges one.
+
 world.py imitates Raft, the backups and the restore. Every twentieth seed also runs a disaster on
-real clusters of one node, and every fifth seed deploys such a node. A run of 2,700 seeds interrupts
+real clusters of one node, and every fifth seed deploys such a node. A run of 3,540 seeds interrupts
 each step of opening and closing.
 
-Crashes lose no unsynced data. The simulation leaves out the last uploads of several members, and a
-node that is suspended in the middle of an upload. The earlier release is imitated (old_release.py),
-and `--without recover-handover` gives its rules to every deployed node.
+Crashes lose no unsynced data. The simulation leaves out the last uploads of several members. The
+earlier release is imitated (old_release.py), and `--without recover-handover` gives its rules to
+every deployed node.
 """

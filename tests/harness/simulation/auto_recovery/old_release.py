@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 from unittest.mock import patch
 
+from heroctl_core.backup.continuous.stored_writes import StoredWrites
 from heroctl_core.node.backups.services import NodeBackups
 from heroctl_core.node.restores.handover import Handover
 from heroctl_core.node.restores.sign_destination import SignDestination
@@ -16,6 +17,7 @@ from heroctl_core.recovery.automatic import destinations
 from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, open_sign
 
 _init_mark: Final = StartMark.__init__
+_init_writes: Final = StoredWrites.__init__
 _close_backups: Final = NodeBackups.close
 
 
@@ -37,6 +39,11 @@ def _begin_without_mark(mark: StartMark, *arguments: Any) -> None:
     mark.end()
 
 
+def _answer_without_waiting(writes: StoredWrites, *arguments: Any) -> None:
+    _init_writes(writes, *arguments)
+    writes._is_enabled = lambda: False
+
+
 def _close_without_due_work(backups: NodeBackups, timer: Any, upload_s: float, _: object) -> None:
     _close_backups(backups, timer, upload_s, None)
 
@@ -45,6 +52,7 @@ _OLD_RULES: Final[tuple[tuple[object, str, Callable[..., object]], ...]] = (
     (Handover, "wait_until_recoverable", do_nothing),
     (Handover, "_record_final_sign", do_nothing),
     (StartMark, "__init__", _begin_without_mark),
+    (StoredWrites, "__init__", _answer_without_waiting),
     (NodeBackups, "begin_closing", do_nothing),
     (NodeBackups, "close", _close_without_due_work),
     (NodeBackups, "store_last_writes", do_nothing),
