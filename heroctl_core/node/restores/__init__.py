@@ -15,6 +15,7 @@ The other modules run automatic recovery (`cluster.recover`). Start with
     automatic_recovery.py     The thread that recovers an empty node
     handover.py               The extra steps of opening and closing a node
     start_mark.py             For how long the sign of life says that the node is still starting
+    founder_check.py          How one of two overlapping first starts gives way
     sign_writer.py            The threads that store the sign of life, a cluster's heartbeat
     sign_destination.py       Storing that sign at one destination, and noticing a successor
     signing_member.py         What those threads need from the engine and the data directory
