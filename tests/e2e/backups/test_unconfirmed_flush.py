@@ -12,7 +12,7 @@ from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.errors import PartialCopy
 
 
-def test_flush_names_the_missing_confirmation(
+def test_flush_and_close_name_the_missing_confirmation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -25,7 +25,8 @@ def test_flush_names_the_missing_confirmation(
     member: dict[str, Any] = {"listen": f"127.0.0.1:{find_free_ports(1)[0]}", "backup": "far"}
     with ControlPlane.open(data_dir="new", key_file="key", **member) as cp:
         cp.settings.put("a", 1)
-        with pytest.raises(PartialCopy) as caught:
-            cp.backups.flush()
-    assert "UNCONFIRMED: backups are on hold" in str(caught.value.hint)
-    assert str(caught.value.hint).endswith("heroctl cluster resume --others-destroyed")
+        for upload in (cp.backups.flush, cp.close):
+            with pytest.raises(PartialCopy) as caught:
+                upload()
+            assert "UNCONFIRMED: backups are on hold" in str(caught.value.hint)
+            assert str(caught.value.hint).endswith("heroctl cluster resume --others-destroyed")
