@@ -298,12 +298,17 @@ def fail_to_read_files() -> None:
 
 
 def fail_at_bucket() -> None:
-    with ControlPlane.open(data_dir="refused", key_file="key", backup=build_backup()) as node:
-        with reported():
-            node.backups.run()
-        with reported():  # This error has the frames of boto3.
-            list(open_storage(node.config.backup.storage[0]).list())
-        send_report(sys.argv[1], "status", node.status())
+    with reported():  # An empty node cannot check for its backups.
+        ControlPlane.open(data_dir="refused", key_file="key", backup=build_backup())
+    ControlPlane.open(data_dir="refused", key_file="key").close()
+    node = ControlPlane.open(data_dir="refused", key_file="key", backup=build_backup())
+    with reported():
+        node.backups.run()
+    with reported():  # This error has the frames of boto3.
+        list(open_storage(node.config.backup.storage[0]).list())
+    send_report(sys.argv[1], "status", node.status())
+    with reported():
+        node.close()
 
 
 def main() -> None:

@@ -132,19 +132,20 @@ def test_closing_the_node_ends_the_wait_for_a_run(
     with ThreadPoolExecutor(1) as pool, ControlPlane.open(**build_arguments(tmp_path)) as node:
         running = pool.submit(node.backups.run)
         wait(node.backups.runs)
-        node.close()
+        with pytest.raises(PartialCopy):
+            node.close()
         assert isinstance(running.exception(DEADLINE_S), NodeFault)
         with pytest.raises(NodeFault):
             node.backups.test()
 
 
-def test_standalone_node_warns_if_it_closes_before_its_first_snapshot(
+def test_standalone_node_raises_if_it_closes_before_its_first_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     arguments = build_arguments(tmp_path)
     with monkeypatch.context() as patch:
         patch.setattr(RunPlanner, "run_due", lambda _: None)  # The snapshot never begins.
-        with ControlPlane.open(**arguments) as node:
+        with pytest.raises(PartialCopy), ControlPlane.open(**arguments) as node:
             node.settings.put("a", 1)
         node.close()
     assert caplog.text.count("before its due snapshot") == 1

@@ -7,6 +7,7 @@ import logging
 import shutil
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -22,7 +23,14 @@ from heroctl_core.config.load import load
 from heroctl_core.config.model import Backup, Config, Storage
 from heroctl_core.config.shared import SharedConfig
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
-from heroctl_core.errors import CommandRejected, NotApplied, RecoveryError, StorageError, WrongKey
+from heroctl_core.errors import (
+    CommandRejected,
+    NotApplied,
+    PartialCopy,
+    RecoveryError,
+    StorageError,
+    WrongKey,
+)
 from heroctl_core.node.restores import offline
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.shared_config import (
@@ -511,6 +519,8 @@ def test_others_cannot_be_declared_destroyed_while_they_store_backups(tmp_path: 
         with pytest.raises(RecoveryError, match=r"not destroyed: .*-g1-.* stored .* at far"):
             plane.lifecycle.resume(others_destroyed=True)
         assert plane.status().raft.fencing == "unconfirmed"
+        with pytest.raises(PartialCopy):
+            plane.close()
     # The error's hint leads out of the situation.
     assert new.run("snapshot", "restore", "--latest", "--yes", "--confirm-cluster", "prod") == 0
     with new.open() as plane:
@@ -528,7 +538,7 @@ def test_resume_reports_a_destination_that_it_could_not_check(
         archive = wait_for_backup(plane, old.folder / "far")
     heroctl_core.restore(archive, new.file, confirm_cluster="prod")
     shutil.rmtree(old.folder / "far")
-    with new.open():
+    with suppress(PartialCopy), new.open():  # Closing raises if an upload has failed by then.
         assert new.run("cluster", "resume", "--others-destroyed") == 0
     assert (
         "warning: the previous cluster may still be storing backups: far " in capfd.readouterr().err
