@@ -294,14 +294,6 @@ def test_sign_counts_as_stored_only_when_no_working_destination_has_the_mark(wor
     wait(lambda: member.writer.has_stored(OWN.timeline))
 
 
-def test_mark_can_be_removed_after_the_writer_has_stopped(world):
-    founder = start_founder(world)
-    founder.writer.stop()
-    founder.writer.remove_mark()
-    founder.writer.wait(DEADLINE_S)
-    assert open_sign(world.read(), "shop", [KEY]) == OWN
-
-
 def test_only_a_founder_gives_way_to_another_cluster(world):
     founder = start_founder(world)
     world.slept_s += 100

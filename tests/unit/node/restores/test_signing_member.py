@@ -7,7 +7,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from heroctl_core.catalogue.write_gate import WriteGate
 from heroctl_core.node.keys.loading import NodeKeys
 from heroctl_core.node.restores.signing_member import SigningMember
 from heroctl_core.node.restores.start_mark import StartMark
@@ -33,7 +32,7 @@ def runtime():
 @pytest.fixture
 def member(runtime):
     conflicts = SimpleNamespace(contest=lambda *_, **__: pytest.fail("it writes to the disk"))
-    mark = StartMark(runtime, WriteGate(runtime))
+    mark = StartMark(runtime)
     return SigningMember(runtime, conflicts, NodeKeys([KEY], KEY), mark, ManualClock())
 
 
@@ -87,4 +86,4 @@ def test_only_a_sole_node_marks_its_sign(runtime, member):
 
 def test_node_that_restarts_with_its_disk_marks_nothing(runtime):
     runtime.header = runtime.generations.directory.header
-    assert StartMark(runtime, WriteGate(runtime)).read_revision() is None
+    assert StartMark(runtime).read_revision() is None
