@@ -19,6 +19,7 @@ from heroctl_core.recovery.source.claims import AUTOMATIC_CLAIM, build_claim_nam
 from heroctl_core.values.timeline_ids import format_timeline_id
 from tests.harness.backups.repairing_node import fail_with
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.recovering_service import close_despite_failed_upload
 from tests.harness.sites.recovering_site import open_site, wait_for_warning
 
 OUTAGE = StorageUnavailable("backup: no response")
@@ -51,8 +52,9 @@ def test_claim_does_not_lapse_if_the_node_restarts_without_recover(site, monkeyp
     site.replace_final_sign(voters=(listen,))
     with monkeypatch.context() as patch:
         patch.setattr(ConfirmationAttempt, "check", fail_with(OUTAGE))
-        with site.open("new", listen=listen, wait_s=0) as node:
-            wait_for_warning(node, "Not confirmed")
+        node = site.open("new", listen=listen, wait_s=0)
+        wait_for_warning(node, "Not confirmed")
+        close_despite_failed_upload(node)
     site.open("new", listen=listen, recover=False)
     assert wait(lambda: read_claims(site)) == [b""]
 

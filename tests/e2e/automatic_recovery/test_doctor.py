@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from itertools import permutations
 
 import pytest
 
 from heroctl_core import Client, ControlPlane
+from heroctl_core.backup.inventory.segments import covers
+from heroctl_core.backup.naming.names import parse_segment_name
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import StorageDenied
@@ -66,6 +69,11 @@ def is_stored(storage: DirectoryStorage, name: str) -> bool:
     return any(listed.name == name for listed in storage.list())
 
 
+def has_interim_segment(site: RecoveringSite) -> bool:
+    segments = [parse_segment_name(path.name) for path in site.bucket.rglob("*.piece")]
+    return any(covers(outer, inner) for outer, inner in permutations(filter(None, segments), 2))
+
+
 def test_every_member_of_a_healthy_cluster_would_recover(site: RecoveringSite) -> None:
     nodes = [site.open_member(f"node-{number}", number) for number in range(3)]
     site.store_greeting(nodes[0])
@@ -94,6 +102,7 @@ def test_loss_of_the_newest_segment_is_named(
     monkeypatch.setattr("heroctl_core.backup.repair.service.SelfRepair.run_due", lambda _: None)
     node = site.open("node")
     site.store_greeting(node)
+    wait(lambda: not has_interim_segment(site))
     max(site.bucket.rglob("*.piece")).unlink()
     [finding] = examine(node)
     assert finding.startswith("fail") and "but the backups end at" in finding

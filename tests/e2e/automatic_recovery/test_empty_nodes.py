@@ -26,6 +26,7 @@ from heroctl_core.recovery.automatic import rules
 from heroctl_core.state.extensions import Extension
 from tests.harness.paths import PROGRAMS
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.recovering_service import close_despite_failed_upload
 from tests.harness.sites.recovering_site import SIGN, RecoveringSite, open_site, wait_for_warning
 
 FLAGS = Extension("flags", lambda _rows, payload, _stamp: {"dark": payload})
@@ -56,19 +57,22 @@ def test_three_processes_recover_after_losing_all_disks(site: RecoveringSite) ->
     assert len(list(site.bucket.glob("claims/*.claim"))) == 1
 
 
+@pytest.mark.parametrize("writes_wait", [False, True])
 def test_standalone_node_recovers_claims_and_warns(
-    site: RecoveringSite, caplog: pytest.LogCaptureFixture
+    site: RecoveringSite, caplog: pytest.LogCaptureFixture, writes_wait: bool
 ) -> None:
     site.lose_standalone_node()
+    backup = site.describe_backup(writes_wait=writes_wait)
     with caplog.at_level(logging.WARNING):
-        node = site.open("new", wait_s=0.001)
+        node = site.open("new", backup=backup, wait_s=0.001)
         assert node.status().raft.fencing == "serving"
         wait(lambda: "recovered the cluster from" in caplog.text)
     assert wait(lambda: node.settings.get("greeting")).value == "hello"
     assert list(site.bucket.glob("claims/*.claim"))
     assert (site.directory / "new" / "heroctl.sock").exists()
-    assert "ago, and any later writes are lost" in caplog.text
-    assert "deploy" in caplog.text
+    assert ("ago, and has every write that was acknowledged" in caplog.text) is writes_wait
+    assert ("ago, and any later writes are lost" in caplog.text) is not writes_wait
+    assert ("deploy" in caplog.text) is not writes_wait  # This token may have been revoked.
     assert "is confirmed: the other nodes were declared destroyed" in caplog.text
 
 
@@ -179,6 +183,8 @@ def test_member_rejoins_although_the_destination_is_gone(site: RecoveringSite) -
     site.bucket.rename(site.directory / "unmounted")
     node = site.open("new", listen=site.addresses[2], peers=site.addresses, wait_s=0.001)
     wait(lambda: node.status().raft.cluster_id == nodes[0].status().raft.cluster_id)
+    for member in (node, *nodes):
+        close_despite_failed_upload(member)
 
 
 def test_failure_to_store_the_sign_is_in_the_status(

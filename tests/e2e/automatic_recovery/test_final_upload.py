@@ -48,10 +48,15 @@ started.wait()
 @pytest.fixture
 def service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RecoveringService]:
     with open_service(tmp_path, monkeypatch) as opened:
+        opened.writes_wait = False
         yield opened
 
 
-def test_sole_node_under_writes_knows_where_its_backups_end(service: RecoveringService) -> None:
+@pytest.mark.parametrize("writes_wait", [False, True])
+def test_sole_node_under_writes_knows_where_its_backups_end(
+    service: RecoveringService, writes_wait: bool
+) -> None:
+    service.writes_wait = writes_wait
     for has_writers in (True, False, True):
         node = service.open()
         assert node._wiring.sign_writer is not None

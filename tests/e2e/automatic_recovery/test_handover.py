@@ -19,7 +19,13 @@ from heroctl_core.backup.runs import scheduler
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.thread_pool import DaemonThreadPool
 from heroctl_core.client.blocking import backup_procedures
-from heroctl_core.errors import HeroctlError, NotApplied, StorageUnavailable
+from heroctl_core.errors import (
+    HeroctlError,
+    NotApplied,
+    OutcomeUnknown,
+    PartialCopy,
+    StorageUnavailable,
+)
 from heroctl_core.node.restores import (
     automatic_recovery,
     confirmation,
@@ -30,6 +36,7 @@ from heroctl_core.recovery.applying.confirmation import ConfirmationAttempt
 from heroctl_core.recovery.automatic import rules
 from heroctl_core.recovery.source import stored_ends
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.recovering_service import close_despite_failed_upload
 from tests.harness.sites.recovering_site import SIGN, open_site, refuse_uploads, wait_for_warning
 from tests.harness.worker_nodes import stop_node
 
@@ -165,7 +172,8 @@ def test_stop_during_the_claim_keeps_the_writes_of_that_time(site, monkeypatch):
     monkeypatch.setattr(
         ConfirmationAttempt, "publish", lambda own: (publish(own), is_closing.wait(DEADLINE_S))
     )
-    with site.open("second", wait_s=0) as node:
+    # A node whose writes wait refuses them until it is confirmed.
+    with site.open("second", backup=site.describe_backup(writes_wait=False), wait_s=0) as node:
         wait(lambda: list(site.bucket.glob("claims/*.claim")))
         node.settings.put("second", "written")
     assert list_names(deploy(site, "third")) == {"first", "second"}
@@ -189,6 +197,8 @@ def test_recovery_that_cannot_confirm_does_not_become_ready(site, refused):
     wait_for_warning(node, "Not confirmed")
     node._wiring.handover.wait_until_recoverable(time.monotonic())
     assert not node.status().is_ready
+    with pytest.raises(NotApplied, match="until its restore is confirmed"):
+        node.settings.put("second", "written")
 
 
 def test_restart_of_an_unconfirmed_recovery_waits_for_the_confirmation(
@@ -317,8 +327,10 @@ def test_successor_withdraws_if_the_old_disk_returns_during_its_claim(site, monk
     has_returned.set()
     wait_for_warning(new, "CONTESTED: another node has started")
     wait(lambda: get_lock_pause_s(old) == 0)
-    new.close()
-    wait_for_warning(site.open("new"), "CONTESTED: another node has started")
+    close_despite_failed_upload(new)
+    new = site.open("new")
+    wait_for_warning(new, "CONTESTED: another node has started")
+    close_despite_failed_upload(new)
     assert not list(site.bucket.glob("claims/*.claim"))
 
 
@@ -378,25 +390,42 @@ def test_repeated_declaration_fails_on_a_node_that_gave_way(site, capsys):
 def test_node_that_wakes_up_reads_the_sign_before_it_uploads(site, monkeypatch, upload):
     monkeypatch.setattr(sign_writer, "_POLL_S", ENDLESS_S)
     monkeypatch.setattr(rules, "SILENCE_S", 0.0)
-    backup = {"storage": str(site.bucket), "continuous": {"every_s": 3600}}
-    old = deploy(site, "old", backup=backup)
+    old = deploy(site, "old", backup=site.describe_backup(every_s=3600, writes_wait=False))
     old.backups.flush()
     run_release(site, "new")
     backups = list_backups(site)
     old.settings.put("late", "written")
     with monkeypatch.context() as awake:
         awake.setattr(sign_destination, "_GAP_S", 0.0)
-        if upload == "close":
-            old.close()
-        else:
-            if upload == "run":
-                awake.setattr(backup_procedures, "_STALL_TIMEOUT_S", 0.0)
-                with pytest.raises(HeroctlError):
-                    old.backups.run()
-            else:
-                old._wiring.backups.start_upload()
+        awake.setattr(sign_destination, "_CHECK_VALID_S", 0.0)
+        if upload == "run":
+            awake.setattr(backup_procedures, "_STALL_TIMEOUT_S", 0.0)
+            with pytest.raises(HeroctlError):
+                old.backups.run()
+        elif upload == "flush":
+            old._wiring.backups.start_upload()
+        if upload != "close":
             wait_for_warning(old, "CONTESTED: another node has recovered this cluster")
+        with pytest.raises(PartialCopy):
             old.close()
+    assert list_backups(site) == backups
+    assert list_names(deploy(site, "next")) == {"new"}
+
+
+def test_node_that_wakes_up_acknowledges_no_write(site, monkeypatch):
+    monkeypatch.setattr(sign_writer, "_POLL_S", ENDLESS_S)
+    monkeypatch.setattr(rules, "SILENCE_S", 0.0)
+    old = deploy(site, "old", backup=site.describe_backup(every_s=3600))
+    old.backups.flush()
+    run_release(site, "new")
+    backups = list_backups(site)
+    with monkeypatch.context() as awake:
+        awake.setattr(sign_destination, "_GAP_S", 0.0)
+        awake.setattr(sign_destination, "_CHECK_VALID_S", 0.0)
+        with pytest.raises((NotApplied, OutcomeUnknown)):
+            old.settings.put("late", "written")
+        wait_for_warning(old, "CONTESTED: another node has recovered this cluster")
+        close_despite_failed_upload(old)
     assert list_backups(site) == backups
     assert list_names(deploy(site, "next")) == {"new"}
 

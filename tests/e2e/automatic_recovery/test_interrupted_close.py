@@ -59,6 +59,7 @@ def service(tmp_path, monkeypatch):
     monkeypatch.setattr(runner, "_RECOVER_UPLOAD_ENDS_S", DEADLINE_S)
     signal.signal(signal.SIGUSR1, lambda *_: sys.exit())
     with open_service(tmp_path, monkeypatch) as opened:
+        opened.writes_wait = False
         yield opened
 
 

@@ -21,6 +21,7 @@ from heroctl_core.raft.generations import rules as generation_rules
 from heroctl_core.recovery.automatic import rules
 from tests.harness.injectors.refused_threads import refuse_threads
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.recovering_service import close_despite_failed_upload
 
 YES = ("--yes", "--confirm-cluster", "heroctl")
 
@@ -80,7 +81,7 @@ def test_joiner_recovers_after_its_cluster_has_ended(
     for node in deployment.old[1:]:
         node.close()
     if restarts:
-        joiner.close()
+        close_despite_failed_upload(joiner)
         joiner = deployment.open("new", 0)
     with monkeypatch.context() as patch:  # Joining the recovered cluster needs the usual time.
         patch.setattr(generation_rules, "ABANDON_JOIN_AFTER_S", 0.0)

@@ -6,15 +6,17 @@ The simulation kills and suspends such nodes at every step.
 from __future__ import annotations
 
 import shutil
+import time
 
 import pytest
 
 from heroctl_cli import main
-from heroctl_core import Client
+from heroctl_core.backup.continuous import stored_writes
+from heroctl_core.errors import OutcomeUnknown
 from heroctl_core.node.restores import handover, sign_writer
-from heroctl_core.node.restores.handover import Handover
 from heroctl_core.recovery.automatic import rules
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.sites.recovering_service import close_despite_failed_upload
 from tests.harness.sites.recovering_site import SIGN, open_site, refuse_uploads, wait_for_warning
 
 ENDLESS_S = 10 * DEADLINE_S
@@ -25,7 +27,6 @@ def site(tmp_path, monkeypatch):
     with open_site(tmp_path, monkeypatch) as site:
         # Only the events under test may end the mark, or renew the sign.
         monkeypatch.setattr(handover, "_UNREADY_MAX_S", ENDLESS_S)
-        monkeypatch.setattr(handover, "_UNMARK_TIMEOUT_S", DEADLINE_S)
         monkeypatch.setattr(sign_writer, "_POLL_S", ENDLESS_S)
         yield site
 
@@ -56,49 +57,21 @@ def test_sign_names_the_restored_revision_until_the_snapshot_is_stored(site, ref
     assert not site.read_sign().is_marked
 
 
-def write_through_the_socket(node):
-    with Client(node.address) as client:
-        client.settings.put("greeting", "hello")
-
-
-@pytest.mark.parametrize(
-    "write",
-    [
-        lambda node: node.settings.put("greeting", "hello"),
-        lambda node: node.locks.hold("migration", holder="me", ttl_s=10),
-        write_through_the_socket,
-    ],
-    ids=["library", "lock", "client"],
-)
-def test_first_write_removes_the_mark(site, refused, write):
+def test_node_without_a_snapshot_keeps_the_mark_and_acknowledges_no_write(
+    site, refused, monkeypatch
+):
     node = start_without_snapshot(site, refused, "first")
-    wait(lambda: write(node) or True)
-    wait(lambda: not site.read_sign().is_marked)
-    assert not node.status().is_ready
-    refused.clear()
-
-
-def test_write_while_closing_removes_the_mark(site, refused, monkeypatch):
-    stop = Handover.stop
-
-    def stop_and_write(self):
-        stop(self)
+    wait(node._wiring.handover._may_serve)
+    node._wiring.handover.wait_until_recoverable(time.monotonic())  # `open` gives up waiting.
+    with monkeypatch.context() as patch, pytest.raises(OutcomeUnknown, match="not in the backup"):
+        patch.setattr(stored_writes, "WRITE_TIMEOUT_S", 0.2)
         node.settings.put("greeting", "hello")
-
-    node = start_without_snapshot(site, refused, "first")
-    with monkeypatch.context() as patch:
-        patch.setattr(Handover, "stop", stop_and_write)
-        patch.setattr(node._wiring.backups, "store_last_writes", lambda *_: None)
-        node.close()
-    wait(lambda: not site.read_sign().is_marked)
-
-
-def test_open_that_gives_up_waiting_has_removed_the_mark(site, refused):
-    refused.add(".tar.gz")
-    node = site.open("first", wait_s=0.5)
-    wait(lambda: node.status().is_ready)
-    assert not site.read_sign().is_marked
+    node._wiring.sign_writer.store_if_due()
+    node._wiring.sign_writer.wait(DEADLINE_S)
+    assert site.read_sign().is_marked
     refused.clear()
+    wait(lambda: node.settings.put("greeting", "hello"))
+    wait(lambda: not site.read_sign().is_marked)
 
 
 def test_killed_first_start_is_replaced_and_gives_way_when_its_disk_returns(
@@ -112,8 +85,10 @@ def test_killed_first_start_is_replaced_and_gives_way_when_its_disk_returns(
     shutil.rmtree(site.bucket)
     left.rename(site.bucket)
     successor = site.open("second", wait_s=DEADLINE_S)
-    assert "if that start accepted any writes, they are lost" in caplog.text
-    wait_for_warning(site.open("first", wait_s=0), "CONTESTED")
+    assert "an earlier start has stored no snapshot" in caplog.text
+    first = site.open("first", wait_s=0)
+    wait_for_warning(first, "CONTESTED")
+    close_despite_failed_upload(first)
     successor.settings.put("greeting", "hello")
 
 
@@ -152,9 +127,10 @@ def test_manual_restore_of_an_empty_node_is_not_marked(site, refused, monkeypatc
 
 def test_node_with_peers_marks_nothing(site, refused):
     refused.add(".tar.gz")
-    for number in range(3):
-        site.open_member(f"member-{number}", number)
+    members = [site.open_member(f"member-{number}", number) for number in range(3)]
     wait((site.bucket / SIGN).exists)
     assert not site.read_sign().is_marked
     assert not list(site.directory.glob("member-*/founding.json"))
     refused.clear()
+    for member in members:
+        close_despite_failed_upload(member)

@@ -31,12 +31,18 @@ def close_despite_failed_upload(node: ControlPlane) -> None:
 
 
 class RecoveringService:
-    """A key, the destinations near and far, and the names of all acknowledged writes."""
+    """A key, the destinations near and far, and the names of all acknowledged writes.
+
+    Attributes:
+        writes_wait: The setting of the next nodes. A test of a sole node's last upload turns it
+            off, or each write would be stored before `close` begins.
+    """
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
         self.directory = directory
         self.key = directory / "cluster.key"
         self.acknowledged = set[str]()
+        self.writes_wait = True
         self._stack = stack
         self._numbers = count()
         self._writers: list[threading.Thread] = []
@@ -49,7 +55,8 @@ class RecoveringService:
             {"name": name, "type": "local", "path": str(self.directory / name)}
             for name in names or ("near", "far")
         ]
-        return {"storage": storage, "continuous": {"every_s": 3600}}
+        continuous = {"every_s": 3600, "writes_wait": self.writes_wait}
+        return {"storage": storage, "continuous": continuous}
 
     def build_arguments(self) -> dict[str, Any]:
         """Return the arguments of a node with an empty disk."""

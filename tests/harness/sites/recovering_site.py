@@ -37,6 +37,10 @@ class RecoveringSite:
         self.bucket.mkdir()
         generate_key_file(self.key)
 
+    def describe_backup(self, **continuous: Any) -> dict[str, Any]:
+        """Return the argument `backup` with these settings of continuous backup."""
+        return {"storage": str(self.bucket), "continuous": continuous}
+
     def open(self, name: str, **arguments: Any) -> ControlPlane:
         defaults: dict[str, Any] = {"key_file": self.key, "backup": self.bucket, "recover": True}
         node = ControlPlane.open(data_dir=self.directory / name, **defaults | arguments)

@@ -44,17 +44,19 @@ def site(proxy, tmp_path, monkeypatch):
         yield opened
 
 
-def open_node(site, name, **arguments):
-    return site.open(name, backup="s3://versioned/", **arguments)
+def open_node(site, name, *, writes_wait=True, **arguments):
+    backup = {"storage": "s3://versioned/", "continuous": {"writes_wait": writes_wait}}
+    return site.open(name, backup=backup, **arguments)
 
 
 @pytest.mark.parametrize("pattern", [r"PUT .*\.piece", r"PUT .*\.tar\.gz", r"GET .*\?uploads"])
-def test_deploy_loses_nothing_after_a_request_hangs(site, proxy, monkeypatch, pattern):
+@pytest.mark.parametrize("writes_wait", [False, True])
+def test_deploy_loses_nothing_after_a_request_hangs(site, proxy, monkeypatch, pattern, writes_wait):
     monkeypatch.setattr(s3_client, "_EARLY_RETRY_S", 1.0)
     cut_request = 0.5 if pattern.startswith("PUT") else None  # The store never receives it.
     proxy.plan_fault(pattern, Fault(pause_s=3600, cut_request=cut_request))
-    with open_node(site, "old") as node:
-        node.settings.put("greeting", "hello")
+    with open_node(site, "old", writes_wait=writes_wait) as node:
+        wait(lambda: node.settings.put("greeting", "hello"))
     assert any(re.match(pattern, request) for request in proxy.requests)
     successor = open_node(site, "new", wait_s=0)
     assert wait(lambda: successor.settings.get_value("greeting", "lost")) == "hello"

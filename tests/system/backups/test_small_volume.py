@@ -28,7 +28,8 @@ def test_sole_node_with_a_full_log_uploads_and_accepts_writes_again(tmp_path, vo
     generate_key_file(key := tmp_path / "key")
     (far := tmp_path / "far").mkdir()
     data_dir = volume.directory / "state"
-    with ControlPlane.open(data_dir=data_dir, key_file=key, backup=far, recover=True) as plane:
+    backup = {"storage": str(far), "continuous": {"writes_wait": False}}
+    with ControlPlane.open(data_dir=data_dir, key_file=key, backup=backup, recover=True) as plane:
         unmounted = far.rename(tmp_path / "unmounted")
         for number in range(40):
             plane.settings.put(f"row/{number}", os.urandom(90_000).hex())
