@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import ssl
 from collections.abc import Iterator, Sequence
@@ -25,13 +26,16 @@ CONFIG_MAP, *_, STATEFUL_SET = yaml.safe_load_all(
 NAMES = [f"heroctl-{number}" for number in range(3)]
 
 
-def create_pods(directory: Path, s3: S3Server, api_ports: Sequence[int]) -> list[Pod]:
+def create_pods(
+    directory: Path, s3: S3Server, api_ports: Sequence[int], *, recover: bool = True
+) -> list[Pod]:
     """Create the Secret, and pods with the manifest's server.yaml at local addresses."""
     pods = [Pod(directory, name) for name in NAMES]
     generate_key_file(pods[0].secrets / "backup.key")
     (pods[0].secrets / "s3.id").write_text(s3.access_key_id)
     (pods[0].secrets / "s3.secret").write_text(s3.secret_access_key)
     config = yaml.safe_load(CONFIG_MAP["data"]["server.yaml"])
+    config["cluster"]["recover"] &= recover
     config["node"]["data_dir"] = "/run/app/data"
     storage = {"bucket": s3.bucket, "endpoint_url": s3.endpoint_url, "ca_file": str(s3.ca_file)}
     config["backup"]["storage"] |= storage
@@ -45,17 +49,20 @@ def create_pods(directory: Path, s3: S3Server, api_ports: Sequence[int]) -> list
     return pods
 
 
+def build_environment(name: str) -> dict[str, str]:
+    return {
+        "HEROCTL_CONFIG": f"/run/secrets/{name}.yaml",
+        "HEROCTL_NODE": name,
+        "HEROCTL_NAMESPACE": "shop",
+    }
+
+
 @contextmanager
 def run_servers(pods: Sequence[Pod]) -> Iterator[Client]:
     """Run every pod, and yield a client of the first."""
     with ExitStack() as stack:
         for name, pod in zip(NAMES, pods, strict=True):
-            environment = {
-                "HEROCTL_CONFIG": f"/run/secrets/{name}.yaml",
-                "HEROCTL_NODE": name,
-                "HEROCTL_NAMESPACE": "shop",
-            }
-            stack.enter_context(pod.run("-m", "heroctl_cli", "server", **environment))
+            stack.enter_context(pod.run("-m", "heroctl_cli", "server", **build_environment(name)))
         yield stack.enter_context(Client(f"unix:{pods[0].volume}/data/heroctl.sock"))
 
 
@@ -74,6 +81,15 @@ def passes_probe(probe: str, port: int) -> bool:
         connection.close()
 
 
+def store_greeting(pods: Sequence[Pod], s3: S3Server, *, recover: bool = True) -> None:
+    with run_servers(pods) as client:
+        wait(lambda: list(s3.directory.glob("shop/*.tar.gz")))
+        wait(lambda: client.settings.put("greeting", "hello"))
+        wait(lambda: not client.continuous_backup.flush().behind)
+        if recover:
+            wait((s3.directory / "shop/claims/heroctl-shop.alive").exists)
+
+
 def test_servers_recover_after_losing_all_volumes(tmp_path: Path) -> None:
     ports = find_free_ports(len(NAMES))
 
@@ -83,11 +99,7 @@ def test_servers_recover_after_losing_all_volumes(tmp_path: Path) -> None:
 
     with s3_server(tmp_path / "s3") as s3:
         pods = create_pods(tmp_path, s3, ports)
-        with run_servers(pods) as client:
-            wait(lambda: list(s3.directory.glob("shop/*.tar.gz")))
-            wait(lambda: client.settings.put("greeting", "hello"))
-            wait(lambda: not client.continuous_backup.flush().behind)
-            wait((s3.directory / "shop/claims/heroctl-shop.alive").exists)
+        store_greeting(pods, s3)
         for pod in pods:
             shutil.rmtree(pod.volume / "data")
         with run_servers(pods) as client:
@@ -95,3 +107,28 @@ def test_servers_recover_after_losing_all_volumes(tmp_path: Path) -> None:
             assert not any(passes_probe("readinessProbe", port) for port in ports)
             wait(are_ready, 2 * DEADLINE_S, every_s=1)
             assert client.settings.get("greeting").value == "hello"
+
+
+def test_servers_without_recover_wait_for_the_documented_restore(tmp_path: Path) -> None:
+    page = (ROOT / "examples/deploy/README.md").read_text(encoding="utf-8")
+    section = page.split("### The pods have restarted empty")[1].split("###")[0]
+    restore, resume = re.findall(r"heroctl-0 -- heroctl (.*)", section)
+    # The manifest mounts a writable /tmp, which these pods do not have.
+    environment = build_environment(NAMES[0]) | {"TMPDIR": "/run/app"}
+    ports = find_free_ports(len(NAMES))
+    with s3_server(tmp_path / "s3") as s3:
+        pods = create_pods(tmp_path, s3, ports, recover=False)
+        store_greeting(pods, s3, recover=False)
+        for pod in pods:
+            shutil.rmtree(pod.volume / "data")
+        with run_servers(pods) as client:
+            wait(lambda: all(passes_probe("startupProbe", port) for port in ports), every_s=0.2)
+            wait(lambda: "there are backups" in str(client.status().warnings))
+            assert all(passes_probe("livenessProbe", port) for port in ports)
+            assert not any(passes_probe("readinessProbe", port) for port in ports)
+            for command in (f"{restore} --yes --confirm-cluster shop", resume):
+                with pods[0].run("-m", "heroctl_cli", *command.split(), **environment) as process:
+                    assert process.wait(DEADLINE_S) == 0
+            wait(lambda: all(passes_probe("readinessProbe", port) for port in ports), every_s=1)
+            assert client.settings.get("greeting").value == "hello"
+            wait(lambda: list(s3.directory.glob("shop/*-g2-*.tar.gz")))
