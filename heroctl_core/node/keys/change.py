@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from ...base.clock import rfc3339
-from ...base.periodic import PeriodicTask, skip_while_paused
+from ...base.periodic import PeriodicTask
 from ...catalogue.access_control.authorization import Actor, check_permission
 from ...catalogue.catalogue import Catalogue
 from ...catalogue.records.backup_records import KEY_CHANGE, Run, RunState
@@ -86,13 +86,9 @@ class KeyChange:
         self._newest = keys.chain[0]
         self._clients = ClientTrust(catalogue.backups, self._newest)
 
-    def list_periodic_tasks(self, is_starting: Callable[[], bool]) -> list[PeriodicTask]:
-        """Return the work that needs no operator, for one background thread.
-
-        Nothing is encrypted again while `is_starting` returns True.
-        """
-        resealing = skip_while_paused(is_starting, self._reseal)
-        return [self._record_keys, *resealing, self._clients.record]
+    def list_periodic_tasks(self) -> list[PeriodicTask]:
+        """Return the work that needs no operator, for one background thread."""
+        return [self._record_keys, self._reseal, self._clients.record]
 
     def note_client(self, actor: Actor, cas: list[str]) -> None:
         """Remember that a token's client trusts these CAs, each CLUSTER/KEY_ID. Never blocks."""

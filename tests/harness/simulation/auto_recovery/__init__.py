@@ -39,7 +39,7 @@ unless the node is of an earlier release or has `writes_wait` turned off:
 - A sole node loses no acknowledged write, however it dies. "It exists already" acknowledges one.
 
 world.py imitates Raft, the backups and the restore. Every twentieth seed also runs a disaster on
-real clusters of one node, and every fifth seed deploys such a node. A run of 3,540 seeds interrupts
+real clusters of one node, and every fifth seed deploys such a node. A run of 3,580 seeds interrupts
 each step of opening and closing.
 
 Crashes lose no unsynced data. The simulation leaves out the last uploads of several members. The

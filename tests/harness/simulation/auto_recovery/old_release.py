@@ -52,6 +52,7 @@ _OLD_RULES: Final[tuple[tuple[object, str, Callable[..., object]], ...]] = (
     (Handover, "wait_until_recoverable", do_nothing),
     (Handover, "_record_final_sign", do_nothing),
     (StartMark, "__init__", _begin_without_mark),
+    (SignDestination, "_is_founding", do_nothing),
     (StoredWrites, "__init__", _answer_without_waiting),
     (NodeBackups, "begin_closing", do_nothing),
     (NodeBackups, "close", _close_without_due_work),
