@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -55,7 +56,7 @@ def test_no_schedule_is_lost_in_a_failover(tmp_path: Path, monkeypatch: pytest.M
         for count in range(1000, COUNT + 1, 500):
             wait(lambda count=count: len(set(read_calls())) >= count)
         dispatchers[standby].terminate()
-        assert dispatchers[standby].wait(DEADLINE_S) == 0
+        assert dispatchers[standby].wait(DEADLINE_S) == -signal.SIGTERM
         assert all(row.value["due"] > 1000 for row in cp.settings.list("schedules/user-"))
 
     calls = read_calls()

@@ -184,10 +184,10 @@ def test_tutorial_service_finishes_its_run_on_sigterm(tmp_path: Path) -> None:
     program = re.findall(r"^```python\n(.*?)^```", page, re.DOTALL | re.MULTILINE)[0]
     terminate = "os.kill(os.getpid(), signal.SIGTERM); wait(lambda: cp._is_closing); print("
     program = program.replace("print(", terminate).replace('"0 3 * * *"', "at=datetime.now(UTC)")
-    imports = "import os; from datetime import *; from tests.harness.polling import wait\n"
+    imports = "import os, signal; from datetime import *; from tests.harness.polling import wait\n"
     command = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-c", imports + program]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=DEADLINE_S)
-    assert (done.returncode, done.stdout) == (0, b"Hi\n"), done.stderr
+    assert (done.returncode, done.stdout) == (-signal.SIGTERM, b"Hi\n"), done.stderr
     with ControlPlane.open(data_dir=tmp_path / "state") as plane:
         assert [run.state for run in plane.tasks.get("greet").runs] == ["done"]
 

@@ -14,7 +14,7 @@ from heroctl_core import (
     Client,
     ControlPlane,
     NodeStatus,
-    NotFound,
+    NotApplied,
     SnapshotHooks,
     Status,
     generate_key_file,
@@ -73,7 +73,7 @@ def test_check_follows_the_rows_but_not_the_data_of_snapshot_hooks(tmp_path: Pat
 
     with stack:
         survivor = open_member(0, "survivor")
-        with pytest.raises(NotFound):
+        with pytest.raises(NotApplied):
             survivor.jobs.get("web", consistency="stale")
         assert check(survivor) == {False}
 

@@ -24,6 +24,7 @@ from heroctl_core.backup.naming.names import parse_segment_name
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.base.threads import is_library_thread, join_threads
 from heroctl_core.client.threads import start_in_thread
+from heroctl_core.errors import PartialCopy
 from heroctl_core.locks import shutdown
 from heroctl_core.node import runner
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
@@ -44,13 +45,12 @@ OWN_TIMEOUTS = (
     "recovery.selftest.restore_tests._CLOSE_TIMEOUT_S",
     "server.http.api_server._SHUTDOWN_TIMEOUT_S",
 )
+HANDLER = "import signal, sys; signal.signal(signal.SIGTERM, lambda *_: sys.exit())"
 PROGRAM = """
-import signal, sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from heroctl_core import ControlPlane
 
-signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 with ControlPlane.open(data_dir="state") as cp:
 
     @cp.task("invoices", at=datetime(2001, 1, 1, tzinfo=UTC))
@@ -98,7 +98,8 @@ def bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[S3Faults
 def cp(tmp_path: Path, bucket: S3Faults) -> Iterator[ControlPlane]:
     """Yield a node that has uploaded everything, and whose next regular upload is far away."""
     generate_key_file(key := tmp_path / "key")
-    backup = {"storage": f"s3://{bucket.server.bucket}/prod/", "continuous": {"every_s": 3600}}
+    continuous = {"every_s": 3600, "writes_wait": False}
+    backup = {"storage": f"s3://{bucket.server.bucket}/prod/", "continuous": continuous}
     with ControlPlane.open(
         data_dir=tmp_path / "state", key_file=key, backup=backup, recover=True
     ) as node:
@@ -114,8 +115,10 @@ def find_uploaded_revision(bucket: S3Faults) -> int:
 
 def close_and_print_time(cp: ControlPlane | Client) -> None:
     began_s = time.monotonic()
-    start_in_thread(cp.close).result(DEADLINE_S)
-    print(f"close() took {time.monotonic() - began_s:.2f} s")
+    try:
+        start_in_thread(cp.close).result(DEADLINE_S)
+    finally:
+        print(f"close() took {time.monotonic() - began_s:.2f} s")
 
 
 def test_deadlines_are_within_the_documented_eight_seconds() -> None:
@@ -123,12 +126,14 @@ def test_deadlines_are_within_the_documented_eight_seconds() -> None:
     assert max(shutdown.RELEASE_LIMIT_S, *steps) < 8
 
 
+@pytest.mark.parametrize("has_handler", [False, True])
 @pytest.mark.parametrize("is_process_one", [False, pytest.param(True, marks=pytest.mark.system)])
-def test_exit_from_a_signal_handler_lets_the_run_finish(
-    tmp_path: Path, is_process_one: bool
+def test_sigterm_lets_the_run_finish(
+    tmp_path: Path, is_process_one: bool, has_handler: bool
 ) -> None:
     container = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"] * is_process_one
-    command = [*container, sys.executable, "-c", PROGRAM]
+    program = HANDLER + PROGRAM if has_handler else PROGRAM
+    command = [*container, sys.executable, "-c", program]
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, process_group=0) as main:
         try:
             assert main.stdout.readline() == b"begins\n"
@@ -194,7 +199,8 @@ def test_close_ends_while_the_bucket_hangs(
         start_in_thread(cp.backups.test)
         wait(lambda: cp.restore_tests._is_busy)
         cp.settings.put("last", 1)
-        close_and_print_time(cp)
+        with pytest.raises(PartialCopy, match="its last writes"):
+            close_and_print_time(cp)
     with ControlPlane.open(data_dir=tmp_path / "state", key_file=tmp_path / "key") as reopened:
         assert reopened.settings.get("last").value == 1
     bucket.closing.set()

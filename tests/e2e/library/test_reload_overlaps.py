@@ -88,6 +88,7 @@ def _check_that_no_thread_remains(monkeypatch):
 @pytest.fixture
 def service(tmp_path, monkeypatch):
     with open_service(tmp_path, monkeypatch) as opened:
+        opened.writes_wait = False  # Otherwise no write would be left for the last upload.
         yield opened
 
 

@@ -333,7 +333,7 @@ def test_signal_during_the_due_work_ends_it_and_keeps_the_writes(script, monkeyp
         with pytest.raises(SystemExit):
             cp.close()
     assert finish.call_count == 1
-    assert len(script.list_objects("changes/*.piece")) > len(segments)
+    assert {*script.list_objects("changes/*.piece")} - {*segments}
     assert "before its due snapshot" in caplog.text
     script.run(0, recover=True)  # The directory has been released.
 
