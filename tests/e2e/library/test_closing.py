@@ -138,7 +138,8 @@ def test_sigterm_lets_the_run_finish(
         try:
             assert main.stdout.readline() == b"begins\n"
             os.killpg(main.pid, signal.SIGTERM)  # unshare ignores it.
-            assert main.wait(DEADLINE_S) == 0
+            status = 128 + signal.SIGTERM if is_process_one else -signal.SIGTERM
+            assert main.wait(DEADLINE_S) == (0 if has_handler else status)
         finally:
             main.kill()
     with ControlPlane.open(data_dir=tmp_path / "state") as cp:

@@ -350,6 +350,7 @@ def test_calls_are_restored_to_a_point_in_time_without_the_extension(tmp_path: P
             wait(lambda: not cp.continuous_backup.flush().behind)
         cluster.destroy(node.name)
         moment = ("--before", last.revision, "--yes", "--confirm-cluster", cluster.name)
+        moment += ("--others-destroyed",)
         done = heroctl("snapshot", "restore", *moment, HEROCTL_CONFIG=str(node.config_file))
         assert done.returncode == 0, done.stderr
         with ControlPlane.open(node.config_file, extensions=[Extension("t", count_calls)]) as cp:

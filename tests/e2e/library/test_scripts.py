@@ -27,6 +27,7 @@ from heroctl_core.backup.runs.run import Runner
 from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.backup.storage.parallel import call_in_parallel
 from heroctl_core.base.clock import DAY_MS
+from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import NotApplied, OutcomeUnknown, PartialCopy
 from heroctl_core.locks import stop_timeout
@@ -241,6 +242,22 @@ def test_writes_that_cannot_be_checked_are_reported(script, monkeypatch):
     monkeypatch.setattr(final_upload.FinalUpload, "_list_behind", Mock(side_effect=busy))
     with pytest.raises(PartialCopy, match="may not be stored: the engine did not respond"):
         script.run()
+
+
+def test_unconfirmed_restore_fails_only_a_script_that_writes(script):
+    script.run()
+    [snapshot] = (script.directory / "backups").glob("*.tar.gz")
+    trial = script.directory / "disk2"
+    restore(snapshot, data_dir=trial, key_file=script.directory / "key", confirm_cluster="heroctl")
+    arguments = {"key_file": script.directory / "key", "backup": script.directory / "backups"}
+    listen = f"127.0.0.1:{find_free_ports(1)[0]}"
+    with ControlPlane.open(data_dir=trial, listen=listen, **arguments) as cp:
+        assert cp.status().raft.fencing == "unconfirmed"
+    with (
+        pytest.raises(PartialCopy, match="cluster resume --others-destroyed"),
+        ControlPlane.open(data_dir=trial, listen=listen, **arguments) as cp,
+    ):
+        cp.settings.put("trial", True)
 
 
 def test_script_that_only_reads_logs_no_warning(script, caplog):
