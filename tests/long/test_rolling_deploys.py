@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
+import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -55,7 +56,7 @@ def write_until(stopped: threading.Event, client: Client, site: ReadmeSite) -> N
 def restart(member: Machine, program: str) -> None:
     """Stop a replica, start it again and wait for its readiness probe."""
     member.process.terminate()
-    assert member.process.wait(STOP_TIMEOUT_S) == 0
+    assert member.process.wait(STOP_TIMEOUT_S) == -signal.SIGTERM
     member.start(program)
     wait(partial(member.client.get, "/readyz"), every_s=0.1)
 

@@ -69,7 +69,7 @@ def deploy_readme_program(directory: Path) -> tuple[Task, str]:
         pid = start_run(site.members[0].client, read_output)
         holder, survivor, _ = sorted(site.members, key=lambda member: member.process.pid != pid)
         stop_main_process(holder.process)
-        assert holder.process.returncode == 0
+        assert holder.process.returncode == -signal.SIGTERM
         return wait(lambda: survivor.client.tasks.get("invoices")), read_output()
 
 
