@@ -147,5 +147,6 @@ def _format_move(directory: Path, cluster: str) -> str | None:
         names = {path.name for path in directory.iterdir()}
     if any(parsed.cluster != cluster for parsed in map(parse_archive_name, names) if parsed):
         return None
-    moved = " ".join([f"heroctl-{cluster}-*", *filter(names.__contains__, _SUBDIRECTORIES)])
+    subdirectories = [name for name in _SUBDIRECTORIES if name in names]
+    moved = " ".join([f"heroctl-{shell_quote(cluster)}-*", *subdirectories])
     return f'(cd {shell_quote(directory.absolute())} && mv {moved} "$(mktemp -d old.XXXXXX)")'
