@@ -11,6 +11,7 @@ from statistics import mean, median
 from typing import Any, Final
 
 import boto3
+from botocore.config import Config
 
 from benchmarks.helpers.report import percentile
 from benchmarks.helpers.scale import scale
@@ -53,6 +54,8 @@ def _prepare_put(server: S3Server) -> Callable[[], object]:
         verify=str(server.ca_file),
         aws_access_key_id=server.access_key_id,
         aws_secret_access_key=server.secret_access_key,
+        # A trailing checksum needs a chunked request, which the proxy does not forward.
+        config=Config(request_checksum_calculation="when_required"),
     )
     keys = (f"plain/{number}" for number in itertools.count())
     body = os.urandom(_PUT_BYTES)
