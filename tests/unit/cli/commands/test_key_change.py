@@ -6,6 +6,7 @@ import os
 import pty
 import subprocess
 import sys
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,7 +29,7 @@ from heroctl_core.crypto.keys import (
     load_key_file,
 )
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.errors import NotApplied, Unreachable, WrongKey
+from heroctl_core.errors import NotApplied, PartialCopy, Unreachable, WrongKey
 from heroctl_core.node.keys.cache import read_key_cache, write_key_cache
 from heroctl_core.node.restores.probing import identify_member
 from heroctl_core.state.secrets import KEYRING_KEY
@@ -220,6 +221,8 @@ def test_node_with_only_a_retired_key_makes_no_backup_and_alerts(tmp_path: Path)
         with pytest.raises(WrongKey, match=f"current key {NEW.key_id}"):
             node.snapshot.save(tmp_path / "snapshot.tar.gz")
         wait(lambda: any(alert.name == "key_outdated" for alert in node.alerts.current))
+        with suppress(PartialCopy):  # Closing raises if a scheduled snapshot has failed by then.
+            node.close()
 
 
 @pytest.mark.process
