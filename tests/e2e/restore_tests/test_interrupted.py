@@ -16,7 +16,7 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
-from heroctl_core.backup.continuous.closing_timer import ClosingTimer
+from heroctl_core.base.closing_timer import ClosingTimer
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.records.backup_records import Archive, CopyState, Verdict
 from heroctl_core.catalogue.records.declarations import STARTED_TEST

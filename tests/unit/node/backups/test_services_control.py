@@ -9,7 +9,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from heroctl_core.backup.continuous.closing_timer import ClosingTimer
 from heroctl_core.backup.continuous.final_upload import FinalUpload
 from heroctl_core.backup.continuous.segment_writer import SegmentWriter
 from heroctl_core.backup.continuous.service import ContinuousBackupService
@@ -17,6 +16,7 @@ from heroctl_core.backup.inventory.destination_records import update_destination
 from heroctl_core.backup.runs.due_work import DueWork
 from heroctl_core.backup.runs.scheduler import Scheduler
 from heroctl_core.base.clock import SystemClock
+from heroctl_core.base.closing_timer import ClosingTimer
 from heroctl_core.catalogue.records.backup_records import (
     Archive,
     Copy,
