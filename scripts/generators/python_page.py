@@ -130,7 +130,7 @@ Import every name from `heroctl_core`. On these pages, `cp` is a `ControlPlane`;
 CONVENTIONS: Final = f"""\
 ## Common arguments
 An entry describes these arguments only where their meaning differs. A signature shows the optional
-ones as in `expect=...`. It omits what a default says about a type: `reentrant=False` is a `bool`, and
+ones as in `expect=...`. It omits what a default says about a type: `strict=True` is a `bool`, and
 `limit: int = None` is an `int | None`. A call without `->` returns None.
 
 - `name`: The name of the job, lock or other object that the entry concerns.

@@ -52,6 +52,8 @@ class RemoteCoordination(CoordinationMixin):
 class ClientCoordination(RemoteCoordination):
     """The coordination of a `Client`, which closes with its process once it has started work."""
 
+    _is_closed_by_forks = False  # Whether a forked child closes it even without work of its own.
+
     def close(self) -> None:
         """Close the client. `Client` implements this."""
         raise NotImplementedError
@@ -61,7 +63,10 @@ class ClientCoordination(RemoteCoordination):
         from ...base.process_end import AutoCloser
 
         return AutoCloser(
-            self.close, self._finish_runs, self._compute_stop_timeout_s, survives_fork=False
+            self.close,
+            self._finish_runs,
+            self._compute_stop_timeout_s,
+            survives_fork=self._is_closed_by_forks,
         )
 
     def _close_at_process_end(self) -> None:

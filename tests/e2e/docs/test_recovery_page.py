@@ -33,9 +33,9 @@ def list_missing_lines(excerpt, caplog):
     return [line for line in lines if not re.search(f"(?m)^{patterns[line]}$", log)]
 
 
-def recover(site, caplog):
+def recover(site, caplog, **arguments):
     caplog.clear()
-    with site.open("new"):
+    with site.open("new", **arguments):
         wait(lambda: "recovered the cluster" in caplog.text and "is stored at" in caplog.text)
 
 
@@ -47,8 +47,10 @@ def test_clean_deploy_logs_the_first_excerpt(site, caplog):
 
 
 def test_node_that_restores_after_a_crash_logs_the_second_excerpt(site, caplog):
-    with site.open("old") as node:
+    # The excerpt is from a cluster, whose writes do not wait for their upload.
+    backup = {"storage": str(site.bucket), "continuous": {"writes_wait": False}}
+    with site.open("old", backup=backup) as node:
         node.settings.put("greeting", "hello")
     site.replace_final_sign()
-    recover(site, caplog)
+    recover(site, caplog, backup=backup)
     assert list_missing_lines(TOTAL_LOSS, caplog) == []

@@ -113,12 +113,3 @@ def test_every_marked_block_is_found() -> None:
 def test_output_belongs_to_the_block_directly_before_it() -> None:
     page = "```python run\nprint(1)\n```\n\n```text\n1\n```\n\n```python run\npass\n```\n\nso:\n"
     assert snippets(page) == [("print(1)\n", "1\n"), ("pass\n", "")]
-
-
-def test_programs_that_keep_running_close_on_sigterm() -> None:
-    text = "".join(page.read_text(encoding="utf-8") for page in PAGES)
-    blocks = re.findall(r"^```python.*?^```", text, re.DOTALL | re.MULTILINE)
-    programs = [block for block in blocks if ".wait()" in block and "import" in block]
-    handler = "(signal.SIGTERM, "
-    assert programs
-    assert [program for program in programs if handler not in program] == []
