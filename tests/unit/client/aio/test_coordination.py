@@ -42,7 +42,7 @@ def test_closing_the_client_ends_its_locks_and_elections(served: ServedNode) -> 
         lock.lost.wait(WAIT_S)
         ended.set()
 
-    with Client(f"unix:{served.socket}") as cp, cp.lock("closed") as lock:
+    with Client(f"unix:{served.socket}") as cp, cp.lock("closed", strict=False) as lock:
         cp.within(5).elect("short", work)
         assert started.wait(WAIT_S)
         cp.close()

@@ -190,7 +190,7 @@ def test_cancelled_run_is_lost_and_repeated(served: ServedNode) -> None:
 def test_task_is_given_up_when_its_event_loop_has_ended(cp: Client, served: ServedNode) -> None:
     async def main() -> AsyncClient:
         unclosed = AsyncClient(f"unix:{served.socket}")
-        unclosed.task("orphan", "@yearly")(functools.partial(asyncio.sleep, 0))
+        unclosed.task("orphan", "@yearly")(functools.partial(asyncio.sleep, 0, None))
         return unclosed
 
     unclosed = asyncio.run(main())
