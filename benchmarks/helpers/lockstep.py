@@ -290,7 +290,9 @@ def count_requests(
             for config in build_configs(Path(directory), size, backup=backup)
         ]
         planes = [
-            stack.enter_context(ControlPlane.open(config, socket=True, bootstrap=size == 1, wait_s=0))
+            stack.enter_context(
+                ControlPlane.open(config, socket=True, bootstrap=size == 1, wait_s=0)
+            )
             for config in configs
         ]
         for plane in planes:
