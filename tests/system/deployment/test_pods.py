@@ -182,10 +182,9 @@ def test_statefulset_keeps_its_reads_without_a_quorum_and_its_data_without_any_p
 
     with service.create_load_balancer(tmp_path / "caddy") as proxy, ExitStack() as replacement:
         with service.run(0):
-            # Once a founder has seen that the bucket is empty, its stale reads raise NotFound.
-            with Client([f"unix:{service.pods[0].volume}/state/heroctl.sock"]) as client:
-                wait(lambda: client.status().state_bytes == 0)
             assert probe(survivor) == [503, 503, 503]
+            with Client([f"unix:{service.pods[0].volume}/state/heroctl.sock"]) as client:
+                assert client.status().state_bytes is None, "a founder has no state to serve yet"
             with service.run(1), service.run(2):
                 send_request(proxy.http_port, "/jobs/web", '{"replicas": 3}')
                 # This write stores the commit index of the first, which a killed pod then knows.
