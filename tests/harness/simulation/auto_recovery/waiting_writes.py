@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from ..threads import resume_process
@@ -32,7 +33,7 @@ class WaitingWriteEpisodes(UnfinishedStartEpisodes):
                 self._cut_off(instance, self._rng.choice(platform.buckets))
             platform.run_for(self._rng.uniform(2, 6))
             instance.suspend_at(self._step, is_about_segments)
-            if platform.run_until(lambda busy=instance: busy.suspended_at, QUICK_S):
+            if platform.run_until(partial(getattr, instance, "suspended_at"), QUICK_S):
                 self._count("kills during an upload or a deletion")
             instance.kill()
             writes = instance.writes
