@@ -217,6 +217,27 @@ def test_close_waits_for_an_upload_that_makes_progress(script, monkeypatch, reco
     assert script.list_objects("*.piece", "backups/changes") != segments
 
 
+def test_close_waits_while_the_storage_library_is_imported(script, monkeypatch):
+    script.run()
+    ends_s = math.inf
+    numbers = itertools.count()
+    upload_and_confirm = sender.upload_and_confirm
+
+    def import_module():
+        monkeypatch.setitem(sys.modules, f"slow_library_{next(numbers)}", math)
+        return time.monotonic() > ends_s
+
+    def upload_after_imports(*arguments):
+        wait(import_module)
+        return upload_and_confirm(*arguments)
+
+    monkeypatch.setattr(runner, "_UPLOAD_ENDS_S", IDLE_LIMIT_S)
+    monkeypatch.setattr(sender, "upload_and_confirm", upload_after_imports)
+    with script.open(0) as cp:
+        cp.settings.put("slow", True)
+        ends_s = time.monotonic() + 2 * IDLE_LIMIT_S
+
+
 def test_progress_does_not_extend_close_beyond_the_stop_timeout(script, monkeypatch):
     may_continue = threading.Event()
     script.run()

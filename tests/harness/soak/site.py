@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -99,7 +100,7 @@ class AgingSite(EmptySite):
     def stop_cleanly(self, *names: str) -> None:
         """Stop the named nodes (default: all) with SIGTERM, and check their exit codes."""
         codes = self.stop(*names, timeout_s=DEADLINE_S)
-        if any(codes.values()):
+        if set(codes.values()) - {0, -signal.SIGTERM}:  # An embedded node ends with the signal.
             raise SoakFailure(f"the nodes did not stop cleanly: {codes}")
 
     def start_python(
