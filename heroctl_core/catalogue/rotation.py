@@ -172,7 +172,9 @@ class Rotation(Service):
         for name, fields in _decode_secrets(view):
             for sealed in list_ciphertexts(fields):
                 keyring.open(name, sealed)
-        if not keyring.has_old_keys:
+        if keyring.has_old_keys:  # This may repeat a write that is not uploaded yet.
+            self._writer.wait_for_backup()
+        else:
             wrapped = self._keyring.wrap(keyring.with_new_key())
             self._writer.write(PutKeyring(wrapped, row["revision"]), actor, request_id)
         return self.progress(actor=actor)

@@ -5,10 +5,11 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Final, NamedTuple
 
 from ...base.coroutines import run_to_completion
+from ...base.hook_scope import snapshot_hook_scope
 from ...base.quoting import quote, shorten
 from ...base.redaction import redact_excerpt
 from ...errors import HeroctlError
@@ -34,7 +35,8 @@ class HookCalls:
         token = object()
         try:
             self._running[token] = _RunningCall(extension, hook, time.monotonic())
-            return run_to_completion(f"extension {extension}", function())
+            with nullcontext() if hook == "on_mode_change" else snapshot_hook_scope():
+                return run_to_completion(f"extension {extension}", function())
         finally:
             self._running.pop(token, None)
 

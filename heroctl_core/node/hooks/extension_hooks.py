@@ -72,8 +72,14 @@ class ExtensionHooks:
             only_logs_failures=is_dedicated_process(),
         )
         self.data = ServiceData(runtime, extensions, catalogue, data_dir, self._calls, self.opening)
+        writer = catalogue.writer
         self.save_hooks = ExtensionSaveHooks(
-            runtime, extensions, self._calls, self.opening, self._is_restore_pending
+            runtime,
+            extensions,
+            self._calls,
+            self.opening,
+            self._is_restore_pending,
+            lambda: writer.stored_writes is not None and writer.stored_writes.needs_snapshot,
         )
         self._mode: Mode | None = None
         self._stopped = threading.Event()

@@ -19,7 +19,7 @@ from functools import partial
 from ...base.callbacks import is_process_exit, log_callback_error
 from ...base.logged_errors import redact_exception
 from ...catalogue.reads import wait_until_current
-from ...errors import HeroctlError, NotApplied
+from ...errors import HeroctlError, NotApplied, OutcomeUnknown
 from ...raft.interface import Replicator
 from ...state.extensions import Extension, _do_nothing
 from .calls import HookCalls, describe_error
@@ -42,6 +42,7 @@ class ExtensionSaveHooks:
         calls: HookCalls,
         opening: Opening,
         is_restore_pending: Callable[[str], bool],
+        do_writes_need_snapshot: Callable[[], bool],
     ) -> None:
         self.is_stopping = False
         self._replicator = replicator
@@ -49,6 +50,7 @@ class ExtensionSaveHooks:
         self._calls = calls
         self._opening = opening
         self._is_restore_pending = is_restore_pending
+        self._do_writes_need_snapshot = do_writes_need_snapshot
 
     def call_before_save(self) -> dict[str, str]:
         """Call each `before_save` that may run, and return why the others were skipped, by name."""
@@ -82,6 +84,10 @@ class ExtensionSaveHooks:
             if self.is_stopping and not is_process_exit(error):
                 outcome = f"before_save failed: {describe_error(error)}"
                 return _warn_about_earlier_rows(extension, outcome)
+            # The hook has written through a client or another thread, and so waited for itself.
+            if isinstance(error, OutcomeUnknown) and self._do_writes_need_snapshot():
+                log.warning("before_save of extension %s failed: %s", extension.name, error)
+                return "the hook's write waited for a first snapshot"
             if isinstance(error, HeroctlError) or is_process_exit(error):
                 raise
             cause = describe_error(error)

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from heroctl_core import Client, ControlPlane
+from heroctl_core import Client, ControlPlane, TypedExtension
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.records.collisions import ACCEPT_COMMAND
+from heroctl_core.catalogue.rotation import Rotation
 from heroctl_core.errors import (
     Conflict,
     NotApplied,
@@ -160,6 +161,44 @@ def test_online_restore_succeeds_only_once_it_is_backed_up(
         patch.setattr(lifecycle, "_BACKUP_TIMEOUT_S", 0.3)
         with pytest.raises(OutcomeUnknown, match=f"the state is restored, but it {NOT_STORED}"):
             node.snapshot.restore(archive, confirm_cluster="heroctl")
+
+
+def test_repeated_rotation_confirms_no_write_during_an_outage(
+    service: RecoveringService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Rotation, "_advance", lambda _: None)
+    node = open_node(service)
+    node.secrets.put("password", "hunter2")
+    with refuse_uploads("near", is_impatient=True):
+        for _ in range(2):
+            with pytest.raises(OutcomeUnknown, match=NOT_STORED):
+                node.within(1).rotation.begin()
+
+
+@pytest.mark.parametrize("uses_thread", [False, True])
+def test_write_of_a_hook_does_not_block_the_snapshot_that_it_needs(
+    service: RecoveringService, tmp_path: Path, uses_thread: bool
+) -> None:
+    saves: list[object] = []
+
+    def write() -> None:
+        saves.append(node.settings.put("saved", 1))
+
+    def before_save() -> None:
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(write).result() if uses_thread else write()
+
+    extension = TypedExtension(
+        "rows", lambda *_: {}, command_type=int, row_type=int, before_save=before_save
+    )
+    node = service.open(backup=service.describe_backup("near"), extensions=[extension])
+    archive = tmp_path / "saved.tar.gz"
+    node.snapshot.save(archive)
+    saves.clear()
+    node.snapshot.restore(archive, confirm_cluster="heroctl")
+    service.write(node)
+    assert uses_thread or saves
+    assert not service.read_latest("near")[1]
 
 
 def test_rolled_back_node_refuses_writes_until_the_printed_command_runs(
