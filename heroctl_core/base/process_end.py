@@ -87,6 +87,8 @@ class AutoCloser:
         except PartialCopy as error:
             if _Process.is_terminating:  # The process may end before the caller sees the error.
                 _print_error(error)
+            if _is_main_thread() and not thread.is_alive():  # Python ignores errors in `atexit`.
+                _fail_process()
             raise
         finally:
             with suppress(ValueError):  # A hook has forked, and this is the child.
@@ -185,7 +187,11 @@ def _remove_handler() -> None:
 def _handle_sigterm(*_: object) -> None:
     if signal.getsignal(signal.SIGTERM) is not _handle_sigterm:
         return  # The program's own handler has called its predecessor.
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # A second signal ends the process immediately.
+    # A second signal ends the process immediately. Process 1 of a container needs a handler.
+    is_init = os.getpid() == 1
+    signal.signal(
+        signal.SIGTERM, (lambda *_: os._exit(_SIGTERM_STATUS)) if is_init else signal.SIG_DFL
+    )
     _Process.is_terminating = True
     closers = list(_closers)
     if not closers:  # Another thread has closed the last one, and could not remove this handler.

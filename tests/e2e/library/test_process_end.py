@@ -180,6 +180,12 @@ def test_failed_upload_fails_a_block_but_hides_no_other_error(
     assert last_error in result.stderr.rpartition("Traceback")[2]
 
 
+def test_failed_close_in_an_exit_function_sets_the_status() -> None:
+    result = run("atexit.register(write_without_destination().close)")
+    assert result.returncode == 1
+    assert "PartialCopy: the node has closed, but its last writes" in result.stderr
+
+
 def test_program_that_has_handled_the_failure_keeps_its_status() -> None:
     result = run("""
         with write_without_destination() as cp, suppress(PartialCopy):

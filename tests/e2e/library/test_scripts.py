@@ -419,3 +419,14 @@ def test_snapshot_of_a_closing_node_has_the_data_of_snapshot_hooks(script, caplo
     caplog.clear()
     ControlPlane.open(**options, extensions=[hooks]).close()
     assert loaded == [b"last"] and "outdated" not in caplog.text
+
+
+def test_first_run_with_a_new_destination_stores_its_writes(tmp_path):
+    generate_key_file(tmp_path / "key")
+    for name in ("old", "new"):
+        (tmp_path / name).mkdir()
+        with ControlPlane.open(
+            data_dir=tmp_path / "state", key_file=tmp_path / "key", backup=tmp_path / name
+        ) as cp:
+            cp.settings.put(name, True)
+        assert any((tmp_path / name).glob("*.tar.gz"))
