@@ -18,9 +18,9 @@ cluster:
 ##   take precedence, and backup.enabled or backup.storage replaces the whole shared block. See
 ##   heroctl config share.
 #  shared: false
-##   If true, empty nodes restore the latest backup instead of forming a new cluster, once the old
-##   cluster has said that it stopped, or has been silent for 90 seconds. It needs continuous backup
-##   in this file.
+##   If true, empty nodes restore the latest backup without an operator, once the old cluster has
+##   said that it stopped, or has been silent for 90 seconds. It needs continuous backup in this
+##   file.
 #  recover: false
 
 ## Settings of this node.

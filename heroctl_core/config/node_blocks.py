@@ -46,7 +46,7 @@ class Cluster:
     )
     recover: bool = option(
         False,
-        "If true, empty nodes restore the latest backup instead of forming a new cluster, once the "
+        "If true, empty nodes restore the latest backup without an operator, once the "
         "old cluster has said that it stopped, or has been silent for 90 seconds. It needs "
         "continuous backup in this file.",
     )
