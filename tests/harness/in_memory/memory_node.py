@@ -332,4 +332,6 @@ def build_save_hooks(node: MemoryNode, extension: Extension) -> ExtensionSaveHoo
     """Return the save hooks of a node that is open and has no restore pending."""
     opening = Opening()
     opening.finish()
-    return ExtensionSaveHooks(node.replicator, [extension], HookCalls(), opening, lambda _: False)
+    return ExtensionSaveHooks(
+        node.replicator, [extension], HookCalls(), opening, lambda _: False, lambda: False
+    )
