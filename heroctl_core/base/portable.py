@@ -327,6 +327,12 @@ def after_fork_in_child(callback: Callable[[], object]) -> None:
         os.register_at_fork(after_in_child=callback)
 
 
+def around_fork(before: Callable[[], object], after: Callable[[], object]) -> None:
+    """Call `before` on a thread that forks, and then `after` in both processes."""
+    if not IS_WINDOWS:
+        os.register_at_fork(before=before, after_in_parent=after, after_in_child=after)
+
+
 def count_open_files() -> int:
     """Count the open file descriptors of this process."""
     return sum(1 for _ in Path("/proc/self/fd" if IS_LINUX else "/dev/fd").iterdir())

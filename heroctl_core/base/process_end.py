@@ -6,7 +6,8 @@ then closes each node or client, and a failure makes the exit status 1.
 If the program has no handler for SIGTERM, that signal unwinds the main thread as Ctrl-C does. The
 handler must not call `close`, because the interrupted code may hold a lock that a hook or the
 logger needs. Another thread closes what is left, in case the program catches SystemExit or has
-other threads. The signal then ends the process, as it would have done without a handler.
+other threads. The signal then ends the process, as it would have done without a handler. After a
+failure, the exit status is 1 instead.
 
 There is no lock here, because a signal handler may interrupt any of this code.
 """
@@ -87,7 +88,8 @@ class AutoCloser:
         except PartialCopy as error:
             if _Process.is_terminating:  # The process may end before the caller sees the error.
                 _print_error(error)
-            if _is_main_thread() and not thread.is_alive():  # Python ignores errors in `atexit`.
+                _Process.has_failed = True
+            elif _is_main_thread() and not thread.is_alive():  # Python ignores errors in `atexit`.
                 _fail_process()
             raise
         finally:
@@ -225,12 +227,33 @@ def _finish_if_all_closed() -> None:
 
 
 def _end_with_sigterm() -> NoReturn:
+    if _Process.has_failed:  # A supervisor takes the signal for a clean stop.
+        os._exit(1)
     os.kill(os.getpid(), signal.SIGTERM)
     os._exit(_SIGTERM_STATUS)  # Process 1 of a container survives an unhandled signal.
 
 
 def _is_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()
+
+
+# -- Forks
+
+_forking_threads: Final = set[int]()
+
+
+def _block_sigterm_for_fork() -> None:
+    """Delay a SIGTERM for the child until its handler is removed, or Python would drop it."""
+    if signal.getsignal(signal.SIGTERM) is _handle_sigterm:
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        if signal.SIGTERM not in blocked:
+            _forking_threads.add(threading.get_ident())
+
+
+def _unblock_sigterm_after_fork() -> None:
+    if threading.get_ident() in _forking_threads:
+        _forking_threads.remove(threading.get_ident())
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
 
 
 def _reset_after_fork() -> None:
@@ -244,3 +267,4 @@ def _reset_after_fork() -> None:
 
 
 portable.after_fork_in_child(_reset_after_fork)
+portable.around_fork(_block_sigterm_for_fork, _unblock_sigterm_after_fork)

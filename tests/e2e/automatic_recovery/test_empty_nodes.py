@@ -70,7 +70,7 @@ def test_standalone_node_recovers_claims_and_warns(
     assert wait(lambda: node.settings.get("greeting")).value == "hello"
     assert list(site.bucket.glob("claims/*.claim"))
     assert (site.directory / "new" / "heroctl.sock").exists()
-    assert ("ago, and has every write that was acknowledged" in caplog.text) is writes_wait
+    assert ("ago, and no acknowledged write is lost" in caplog.text) is writes_wait
     assert ("ago, and any later writes are lost" in caplog.text) is not writes_wait
     assert ("deploy" in caplog.text) is not writes_wait  # This token may have been revoked.
     assert "is confirmed: the other nodes were declared destroyed" in caplog.text

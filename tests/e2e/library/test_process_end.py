@@ -277,9 +277,23 @@ def test_sigterm_lets_the_task_of_a_forked_worker_finish() -> None:
     assert (result.returncode, result.stdout) == (signal.SIGTERM, "finished\n"), result.stderr
 
 
+def test_sigterm_just_after_a_fork_ends_the_child() -> None:
+    result = run("""
+        cp = open_node()
+        for _ in range(10):
+            child = multiprocessing.get_context("fork").Process(target=block, daemon=True)
+            child.start()
+            child.terminate()
+            child.join()
+            assert child.exitcode == -signal.SIGTERM
+        assert not signal.pthread_sigmask(signal.SIG_BLOCK, [])
+    """)
+    assert result.returncode == 0, result.stderr
+
+
 def test_sigterm_reports_a_failed_upload() -> None:
     result = terminate("with write_without_destination(): block()")
-    assert result.returncode == -signal.SIGTERM
+    assert result.returncode == 1
     assert result.stderr.count("the node has closed, but") == 1
 
 

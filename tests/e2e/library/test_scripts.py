@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from unittest.mock import Mock
@@ -20,7 +21,7 @@ from heroctl_core import ControlPlane, SnapshotHooks, TypedExtension, generate_k
 from heroctl_core.backup.conflicts import collisions
 from heroctl_core.backup.conflicts.timeline_survey import TimelineSurveyor
 from heroctl_core.backup.continuous import final_upload, sender, service
-from heroctl_core.backup.naming.names import parse_archive_name
+from heroctl_core.backup.naming.names import parse_archive_name, parse_segment_name
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.runs import due_work
 from heroctl_core.backup.runs.run import Runner
@@ -29,7 +30,7 @@ from heroctl_core.backup.storage.parallel import call_in_parallel
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.errors import NotApplied, OutcomeUnknown, PartialCopy
+from heroctl_core.errors import NodeFault, NotApplied, OutcomeUnknown, PartialCopy
 from heroctl_core.locks import stop_timeout
 from heroctl_core.node import runner
 from heroctl_core.node.restores import confirmation
@@ -250,12 +251,22 @@ def test_progress_does_not_extend_close_beyond_the_stop_timeout(script, monkeypa
         may_continue.set()
 
 
-def test_write_that_arrives_during_the_due_work_is_reported(script, monkeypatch):
+def test_close_stores_every_write_that_another_thread_was_told_of(script):
     script.run()
-    cp = script.open(0)
-    monkeypatch.setattr(due_work.DueWork, "finish", lambda *_: cp.settings.put("late", 1))
-    with pytest.raises(PartialCopy, match="its last writes are not confirmed at"):
-        cp.close()
+    revisions = []
+
+    def write_until_refused():
+        with pytest.raises(NodeFault):
+            while True:
+                revisions.append(cp.settings.put("busy", len(revisions)).revision)
+
+    with ThreadPoolExecutor(1) as pool:
+        with script.open(0) as cp:
+            writer = pool.submit(write_until_refused)
+            wait(lambda: revisions)
+        writer.result()
+    newest = script.list_objects("*.piece", "backups/changes")[-1]
+    assert parse_segment_name(newest).revision >= revisions[-1]
 
 
 def test_writes_that_cannot_be_checked_are_reported(script, monkeypatch):
