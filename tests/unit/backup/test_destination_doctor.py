@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -34,7 +35,7 @@ from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.load import load
 from heroctl_core.config.model import AlertChannel, Backup, Config, Node, Raft, Secret, Storage
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.errors import NotApplied, StorageDenied, StorageUnavailable
+from heroctl_core.errors import NotApplied, PartialCopy, StorageDenied, StorageUnavailable
 from heroctl_core.node.backups.doctor import examine_backup_setup
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.memory_node import KEY, MemoryNode
@@ -251,7 +252,8 @@ def test_failing_alert_channel_is_reported(tmp_path: Path) -> None:
         backup=Backup(enabled=True),
         alerts=(hook,),
     )
-    with ControlPlane.open(config, bootstrap=True) as plane:
+    # Its backups fail without a key.
+    with suppress(PartialCopy), ControlPlane.open(config, bootstrap=True) as plane:
         plane.alerts.test()
         [text] = [f.text for f in plane.doctor.examine(actor=OPERATOR) if f.subject == "alerts"]
     assert text == "delivery to hook failed: connection refused"

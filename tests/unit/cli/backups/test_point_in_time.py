@@ -273,6 +273,7 @@ def test_plan_names_a_newer_state_and_a_new_epoch_keeps_the_rows(
     assert after.epoch == before.epoch + 1 and after.revision > 10**11
     assert after.fingerprint("secrets") == before.fingerprint("secrets")
     assert plane.secrets.get("db").value == b"s3cret"
+    plane.backups.run()  # A new epoch needs a snapshot, without which `close` would raise.
 
 
 def test_node_exports_lists_and_verifies_for_a_token(
