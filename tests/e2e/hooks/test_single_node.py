@@ -142,6 +142,7 @@ def test_snapshot_without_a_copy_changes_nothing():
 def test_flush_saves_the_data_but_the_flush_before_a_restore_does_not():
     shop = Shop("shop.db")
     with open_node(shop.hooks, backup="backups", socket=True) as cp:
+        wait(cp.backups.archives)  # The first scheduled snapshot would call the hook later.
         cp.backups.run()
         shop.add("a")
         revision = cp.backups.flush().revision
