@@ -82,7 +82,9 @@ def test_continuous_backup_is_reloadable() -> None:
     assert diff_configs(Config(), file) == [
         ConfigChange("backup.continuous.every_s", "not set", "10", is_reloadable=True),
         ConfigChange("backup.continuous.keep_days", "not set", "7", is_reloadable=True),
+        ConfigChange("backup.continuous.writes_wait", "not set", "True", is_reloadable=True),
     ]
+    assert compute_config_digest(file.backup) == "e334cc60adf47541"  # As in 0.12.0.
     assert (
         compute_config_digest(file.backup) != compute_config_digest(Backup()) == "6be8a9b9d2c056c4"
     )
