@@ -1,4 +1,4 @@
-"""What it costs that a sole node with `recover` answers a write only once the bucket has it.
+"""How much it costs that a sole node with `recover` uploads each write before it answers.
 
 The bucket is MinIO, behind a proxy that adds 30 ms to each request. Needs the MinIO that
 `scripts/test --system` installs. The comparisons run the real code of release 0.12.0, whose writes
