@@ -95,7 +95,7 @@ class ScriptMachine:
             run_s = time.monotonic() - started_s
             time.sleep(2 * LATENCY_S)  # The proxy still forwards a request that was abandoned.
         bucket.is_silent = False
-        assert process.returncode == 0, log
+        assert process.returncode == 0 or falls_silent, log
         return ScriptRun(run_s, float(close_s), tuple(bucket.requests), log.splitlines())
 
     def _build_arguments(self, is_continuous: bool = True) -> Mapping[str, object]:

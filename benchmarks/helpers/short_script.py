@@ -10,11 +10,17 @@ import sys
 import time
 
 from heroctl_core import ControlPlane
+from heroctl_core.errors import PartialCopy
 
 if __name__ == "__main__":
-    with ControlPlane.open(**json.loads(sys.argv[1])) as cp:
-        cp.settings.put("last-run", time.time())
-        print("written", flush=True)
-        sys.stdin.read()
-        closing_s = time.monotonic()
-    print(time.monotonic() - closing_s)
+    cp = ControlPlane.open(**json.loads(sys.argv[1]))
+    cp.settings.put("last-run", time.time())
+    print("written", flush=True)
+    sys.stdin.read()
+    closing_s = time.monotonic()
+    try:
+        cp.close()
+    except PartialCopy as error:
+        sys.exit(error.message)
+    finally:
+        print(time.monotonic() - closing_s)
