@@ -350,3 +350,11 @@ def test_override_and_resume_never_both_succeed(
         next(overriding if step in first_steps else resuming, None)
     assert len(winners) <= 1
     assert winners or (is_locked and first_steps not in ((0, 1, 2), (3, 4, 5)))
+
+
+def test_unseen_backup_refuses_only_if_its_timeline_has_not_been_continued() -> None:
+    older, restored = build_end(2, "x"), build_end(3, "y")
+    own = replace(OWN, lineage=((1, "a"), (2, "x"), (3, "y"), (4, "b")))
+    for end, is_refused in ((older, False), (restored, True)):
+        behind = replace(own, seen={end.timeline: end.revision - 1})
+        assert ("recovered twice" in object_to(end, build_claim(end), own=behind)) is is_refused
