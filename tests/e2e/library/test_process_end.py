@@ -254,6 +254,8 @@ def test_sigterm_closes_after_the_main_thread_has_ended() -> None:
         def serve():
             threading.main_thread().join()
             cp.settings.put("a", 1)
+            # Python misses a signal that arrives just before the main thread begins to block.
+            wait(lambda: "State:\\tS" in Path(f"/proc/{os.getpid()}/status").read_text())
             block()
 
         cp = open_node()
