@@ -16,6 +16,7 @@ import pytest
 
 from heroctl_core import Client
 from heroctl_core.backup.continuous import final_upload
+from heroctl_core.backup.continuous.segment_writer import SegmentWriter
 from heroctl_core.backup.continuous.sender import SegmentSender
 from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.backup.storage.directory import DirectoryStorage
@@ -151,6 +152,8 @@ def test_close_names_a_destination_that_cannot_restore_the_last_writes(
     monkeypatch.setattr(SelfRepair, "run_due", lambda _: None)  # The node closes before a repair.
     node = service.open()
     service.store_first_write(node)
+    # The loss makes the node request a new snapshot, which would repair the destination too.
+    monkeypatch.setattr(SegmentWriter, "_find_reason_for_new_snapshot", lambda _: None)
     for archive in node.backups.archives():
         (service.directory / "far" / archive.name).unlink()
     assert [*node.continuous_backup.flush().behind] == ["far"]  # This records the loss.
