@@ -28,7 +28,7 @@ from functools import cache
 from typing import Final, NoReturn
 
 from ..errors import PartialCopy
-from . import early_exit, portable
+from . import early_exit, portable, signal_waker
 from .threads import is_library_thread
 
 _UNWIND_S: Final = 1.0  # The main thread has this long to reach `close` after SIGTERM.
@@ -179,15 +179,22 @@ def _install_handler() -> None:
     if is_default and _is_main_thread() and not portable.is_signal_caught(signal.SIGTERM):
         with suppress(ValueError):  # A subinterpreter, as under mod_wsgi, has no handlers.
             signal.signal(signal.SIGTERM, _handle_sigterm)
+            signal_waker.start(_is_handler_installed)
 
 
 def _remove_handler() -> None:
-    if signal.getsignal(signal.SIGTERM) is _handle_sigterm and _is_main_thread():
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    if _is_main_thread():
+        if _is_handler_installed():
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal_waker.stop()
+
+
+def _is_handler_installed() -> bool:
+    return signal.getsignal(signal.SIGTERM) is _handle_sigterm
 
 
 def _handle_sigterm(*_: object) -> None:
-    if signal.getsignal(signal.SIGTERM) is not _handle_sigterm:
+    if not _is_handler_installed():
         return  # The program's own handler has called its predecessor.
     # A second signal ends the process immediately. Process 1 of a container needs a handler.
     is_init = os.getpid() == 1
@@ -244,7 +251,7 @@ _forking_threads: Final = set[int]()
 
 def _block_sigterm_for_fork() -> None:
     """Delay a SIGTERM for the child until its handler is removed, or Python would drop it."""
-    if signal.getsignal(signal.SIGTERM) is _handle_sigterm:
+    if _is_handler_installed():
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
         if signal.SIGTERM not in blocked:
             _forking_threads.add(threading.get_ident())

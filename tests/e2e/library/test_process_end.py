@@ -254,8 +254,6 @@ def test_sigterm_closes_after_the_main_thread_has_ended() -> None:
         def serve():
             threading.main_thread().join()
             cp.settings.put("a", 1)
-            # Python misses a signal that arrives just before the main thread begins to block.
-            wait(lambda: "State:\\tS" in Path(f"/proc/{os.getpid()}/status").read_text())
             block()
 
         cp = open_node()
@@ -264,14 +262,69 @@ def test_sigterm_closes_after_the_main_thread_has_ended() -> None:
     assert result.returncode == -signal.SIGTERM and has_snapshot(), result.stderr
 
 
+@pytest.mark.parametrize(
+    "before",
+    [
+        "",
+        "cp.close()\ncp = ControlPlane.open(data_dir='again')",
+        "if not os.fork(): os._exit(0)\nos.wait()",
+    ],
+    ids=["first", "reopened", "forked"],
+)
+def test_sigterm_that_reaches_another_thread_ends_an_endless_wait(opener: str, before: str) -> None:
+    result = run(
+        opener,
+        before,
+        TASK,
+        """
+        def take_signal():
+            main = threading.main_thread().ident
+            wait(lambda: sys._current_frames()[main].f_code is stay.__code__)
+            signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+        def stay():
+            lock.acquire()
+
+        (lock := threading.Lock()).acquire()
+        threading.Thread(target=take_signal, daemon=True).start()
+        stay()
+        """,
+    )
+    assert (result.returncode, result.stdout) == (-signal.SIGTERM, "finished\n"), result.stderr
+
+
+def test_close_leaves_no_handler_descriptor_or_thread() -> None:
+    result = run("""
+        ControlPlane.open(data_dir="state").close()
+        assert signal.getsignal(signal.SIGURG) == signal.SIG_DFL and signal.set_wakeup_fd(-1) == -1
+        assert "heroctl-signal" not in [thread.name for thread in threading.enumerate()]
+    """)
+    assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.parametrize("is_loop_first", [False, True])
+def test_event_loop_keeps_its_signals(is_loop_first: bool) -> None:
+    listen = "loop.add_signal_handler(signal.SIGUSR1, loop.stop)"
+    receive = "signal.raise_signal(signal.SIGUSR1); loop.run_forever()"
+    result = run(
+        "import asyncio; loop = asyncio.new_event_loop()",
+        *([listen, OPENERS["open"]] if is_loop_first else [OPENERS["open"], listen]),
+        *(receive, "cp.close()", receive),
+    )
+    assert result.returncode == 0, result.stderr
+
+
 def test_sigterm_lets_the_task_of_a_forked_worker_finish() -> None:
     result = terminate(
         OPENERS["connect"],
         """
         if worker := os.fork():
             signal.signal(signal.SIGTERM, lambda *_: os.kill(worker, signal.SIGTERM))
+            Path("forwarding").touch()
+            wait(lambda: os.waitid(os.P_PID, worker, os.WEXITED | os.WNOHANG | os.WNOWAIT))
             sys.exit(-os.waitstatus_to_exitcode(os.waitpid(worker, 0)[1]))
         assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+        wait(Path("forwarding").exists)
         """,
         TASK,
         "block()",
@@ -340,12 +393,14 @@ def test_second_sigterm_ends_the_process() -> None:
         cp = ControlPlane.open(data_dir="state")
         cp.task("slow", at=PAST, grace_s=600)(block)
         try:
+            wait(Path("ready").exists)
+            Path("waiting").touch()
             cp.wait()
         finally:
             Path("unwound").touch()
     """
     with start(program) as process:
-        wait(Path("ready").exists)
+        wait(Path("waiting").exists)
         process.terminate()
         wait(Path("unwound").exists)
         process.terminate()
@@ -392,14 +447,15 @@ def test_sigterm_lets_the_other_work_of_a_client_finish(start_work: str) -> None
             f"cp = Client({node.address!r})",
             """
             view = cp.within(60)
+            started = threading.Event()
 
             def work():
-                Path("ready").touch()
+                started.set()
                 wait(lambda: cp._is_closing)
                 print("finished")
             """,
             start_work,
-            "wait(lambda: False, 600)",
+            "started.wait(); block()",
         )
         assert (result.returncode, result.stdout) == (-signal.SIGTERM, "finished\n"), result.stderr
         assert not node.locks.list()
