@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import Client, ControlPlane, TypedExtension
+from heroctl_core.backup.continuous import stored_writes
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.catalogue.records.collisions import ACCEPT_COMMAND
@@ -51,6 +52,18 @@ def test_each_answered_write_is_in_the_backup(service: RecoveringService) -> Non
         for caller in (node, client):
             service.write(caller)
             assert not service.read_latest("near")[1]
+
+
+def test_refusals_are_answered_without_polling(
+    service: RecoveringService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = open_node(service)
+    node.settings.put("a", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(stored_writes, "_RECHECK_S", 600)
+        for _ in range(20):
+            with pytest.raises(Conflict):
+                node.within(DEADLINE_S).settings.put("a", 2, expect=0)
 
 
 def test_no_attempt_confirms_a_write_during_an_outage(service: RecoveringService) -> None:
