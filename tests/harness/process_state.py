@@ -13,9 +13,6 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
-from unittest.mock import patch
-
-from heroctl_core.base import process_end
 
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGPIPE)
 _LIMITS: Final = (resource.RLIMIT_NOFILE, resource.RLIMIT_FSIZE)
@@ -29,8 +26,6 @@ def preserve_process_state() -> Iterator[None]:
     """Undo the block's changes to the settings that all tests of a process share."""
     with ExitStack() as stack:
         stack.callback(os.chdir, Path.cwd())
-        # A client that stays open would keep the thread for SIGTERM alive after later closes.
-        stack.enter_context(patch.dict(process_end._closers))
         for read, write in _list_settings():
             stack.callback(_restore_if_changed, (read, write), read())
         yield

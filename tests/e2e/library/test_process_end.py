@@ -297,7 +297,7 @@ def test_close_leaves_no_handler_descriptor_or_thread() -> None:
     result = run("""
         ControlPlane.open(data_dir="state").close()
         assert signal.getsignal(signal.SIGURG) == signal.SIG_DFL and signal.set_wakeup_fd(-1) == -1
-        assert "heroctl-signal" not in [thread.name for thread in threading.enumerate()]
+        wait(lambda: len(sys._current_frames()) == 1)
     """)
     assert result.returncode == 0, result.stderr
 
