@@ -65,7 +65,7 @@ def test_sole_node_under_writes_knows_where_its_backups_end(
         with Client(f"unix:{node.config.socket_path()}") as client:
             if has_writers:
                 service.keep_writing(node)
-                service.keep_writing(client.within(1))
+                service.keep_writing(client, timeout_s=1)
             node.close()
             assert not service.list_lost()
         assert node._wiring.backups.find_final_revision() == service.read_latest()[0]
@@ -113,8 +113,16 @@ def test_close_retries_the_first_snapshot_and_the_changes(
     hidden = far.rename(service.directory / "unmounted")
     closer = threading.Thread(target=node.close)
     monkeypatch.setattr(runner, "_RECOVER_UPLOAD_ENDS_S", 50.0)  # The backoff is 60 s.
+    snapshot_failures = node._wiring.parts.backup_health.failures
     closer.start()
-    wait(lambda: not closer.is_alive() or any(node._wiring.parts.backup_health.failures.values()))
+    wait(
+        lambda: (
+            not closer.is_alive()
+            or any(snapshot_failures.values())
+            # On a busy machine, the snapshot can arrive before the rename.
+            or any(lag.problem for lag in node._wiring.backups._get_lags())
+        )
+    )
     hidden.rename(far)
     closer.join()
     assert not service.list_lost()

@@ -88,13 +88,14 @@ class RecoveringService:
         self.acknowledged.add(name)
         return name
 
-    def keep_writing(self, node: ControlPlane | Client) -> None:
-        """Write in another thread until a write fails."""
+    def keep_writing(self, node: ControlPlane | Client, timeout_s: float | None = None) -> None:
+        """Write once, and then in another thread until a write fails or exceeds `timeout_s`."""
+        view = node if timeout_s is None else node.within(timeout_s)
 
         def write_until_refused() -> None:
             with suppress(HeroctlError):
                 while True:
-                    self.write(node)
+                    self.write(view)
 
         self.write(node)
         self._writers.append(threading.Thread(target=write_until_refused, daemon=True))

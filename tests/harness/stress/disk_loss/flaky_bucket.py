@@ -32,13 +32,21 @@ class FlakyBucket(S3Faults):
         self._rng = rng
         self._choice_lock = threading.Lock()
         self._outage_ends_s = 0.0
+        self._handlers = set[threading.Thread]()
         super().__init__(behind)
 
     def record_request(self, request: str, headers: Iterable[tuple[str, str]]) -> Fault:
         """Record a request, and choose its fault."""
         super().record_request(request, headers)
         with self._choice_lock:
+            self._handlers.add(threading.current_thread())
             return self._choose_fault(time.monotonic())
+
+    def is_idle(self) -> bool:
+        """Check whether every connection has ended, so that no upload can still arrive."""
+        with self._choice_lock:
+            self._handlers = {handler for handler in self._handlers if handler.is_alive()}
+            return not self._handlers
 
     def _choose_fault(self, now_s: float) -> Fault:
         if now_s < self._outage_ends_s:

@@ -12,7 +12,7 @@ from typing import Final
 
 from heroctl_core import Client
 from heroctl_core.errors import HeroctlError
-from tests.harness.polling import DEADLINE_S
+from tests.harness.polling import DEADLINE_S, wait
 
 from .flaky_bucket import FlakyBucket
 from .ledger import Ledger
@@ -75,6 +75,7 @@ class KillRun:
                 has_started = self.ledger.has_acknowledged(self._start)
             self.kills[DURING_WRITES if has_started else DURING_START] += 1
             self.machine.discard_disk()
+            wait(self.bucket.is_idle)  # On a busy machine, a request can outlast the short waits.
         with self._run_node() as writers:
             self._check_recovery(writers)
 
