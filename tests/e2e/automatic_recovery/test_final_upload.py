@@ -113,12 +113,12 @@ def test_close_retries_the_first_snapshot_and_the_changes(
     hidden = far.rename(service.directory / "unmounted")
     closer = threading.Thread(target=node.close)
     monkeypatch.setattr(runner, "_RECOVER_UPLOAD_ENDS_S", 50.0)  # The backoff is 60 s.
-    snapshot_failures = node._wiring.parts.backup_health.failures
+    health = node._wiring.parts.backup_health
     closer.start()
     wait(
         lambda: (
             not closer.is_alive()
-            or any(snapshot_failures.values())
+            or any(health.failures.values())
             # On a busy machine, the snapshot can arrive before the rename.
             or any(lag.problem for lag in node._wiring.backups._get_lags())
         )
