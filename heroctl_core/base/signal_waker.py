@@ -19,7 +19,6 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from importlib.util import find_spec
 from typing import Final
 
 from . import portable
@@ -80,7 +79,7 @@ _wakers: Final[list[_Waker]] = []  # At most one.
 def start(is_handler_due: Callable[[], bool]) -> None:
     """After each SIGTERM, wake the main thread if `is_handler_due` returns True."""
     # Trio sets the wakeup descriptor itself, and warns if it finds one.
-    if _wakers or portable.IS_WINDOWS or "trio" in sys.modules or find_spec("trio"):
+    if _wakers or portable.IS_WINDOWS or "trio" in sys.modules:
         return
     is_default = signal.getsignal(signal.SIGURG) == signal.SIG_DFL
     if not is_default or portable.is_signal_caught(signal.SIGURG):
