@@ -233,13 +233,18 @@ def emptied(site: OperatedSite) -> SiteMachine:
 
 
 def start_empty_cluster(machine: SiteMachine) -> None:
+    """Create a cluster while the backup disk is not mounted, so that no backups prevent it."""
+    mount = move_away(machine.site.store)
+    machine.site.store.mkdir()
     machine.must("cluster", "bootstrap")
+    machine.site.store.rmdir()
+    mount()
     machine.start()
     machine.wait_for_snapshot()
 
 
 def test_start_without_a_data_directory(emptied: SiteMachine) -> None:
-    with emptied.operate(situation="after a loss") as operator:
+    with emptied.operate(situation="permanently gone") as operator:
         operator.resolve_refusal("is empty", "server")
 
 
