@@ -156,3 +156,4 @@ def test_recovery_waits_for_the_thread_that_confirms_it(deployment: Deployment) 
         nodes = [deployment.open("new", number) for number in range(3)]
         wait(lambda: refused)
     wait(lambda: all(node._wiring.runtime.generations.confirmed for node in nodes))
+    wait(lambda: all(node.status().is_ready for node in nodes))
