@@ -1,8 +1,8 @@
 """How long a deploy takes that discards the disk of one node with `recover=True`.
 
-A service with a task and about 100 writes a second gets SIGTERM during a run of the task. The next
-release then starts on an empty disk, with backups in MinIO behind 40 ms of latency. Times count
-from the start of the process. Needs the MinIO that `scripts/test --system` installs.
+A service with a task and a thread that keeps writing gets SIGTERM during a run of the task. The
+next release then starts on an empty disk, with backups in MinIO behind 40 ms of latency. Times
+count from the start of the process. Needs the MinIO that `scripts/test --system` installs.
 
 The `new` bucket starts empty, and one of its releases raises an exception in the first line of its
 `with` block. The others have a generated history of ten deploys a day: a `week`, a `year`, and a
@@ -31,7 +31,13 @@ from typing import Final
 from benchmarks.helpers.backdated_uploads import upload_backdated
 from benchmarks.helpers.baseline import Environment, install_baseline
 from benchmarks.helpers.deploy_history import DeployHistory, generate_objects
-from benchmarks.helpers.deploys import PREFIX, DeployedRelease, Deployer, Ending
+from benchmarks.helpers.deploys import (
+    PREFIX,
+    DeployedRelease,
+    Deployer,
+    Ending,
+    list_background_requests,
+)
 from benchmarks.helpers.distant_bucket import delay_requests
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
@@ -225,6 +231,7 @@ def _list_times(releases: Sequence[DeployedRelease], event: str) -> list[float]:
 
 def _summarize_start(release: DeployedRelease) -> Figures:
     reads = release.list_requested_keys("GET", "HEAD")
+    background = list_background_requests(release.requests)
     needed_mb = int(release.events["needed_bytes"][0]) / 1e6
     return {
         "write_s": release.measure_until("write"),
@@ -235,7 +242,7 @@ def _summarize_start(release: DeployedRelease) -> Figures:
         "listings": len(release.list_requested_keys("LIST")),
         "requests": len(release.requests),
         "pruned_s": release.measure_until("pruned"),
-        "deleted": sum(request.method == "DELETE" for request in release.requests),
+        "deleted": sum(request.method == "DELETE" for request in background),
         "close_s": release.close_duration_s,
         "open_peak_mb": release.open_peak_mb,
         "peak_mb": release.peak_mb,

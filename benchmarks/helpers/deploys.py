@@ -19,7 +19,7 @@ from typing import Final
 from benchmarks.helpers.deploy_history import CLUSTER
 from benchmarks.helpers.distant_bucket import BucketRequest, DistantBucket
 from benchmarks.helpers.process_memory import PeakSampler, list_children
-from heroctl_core.backup.storage.factory import open_claim_storage
+from heroctl_core.backup.storage.factory import CHANGES, CLAIMS, open_claim_storage
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.recovery.automatic.sign_of_life import build_sign_name, open_sign
 from tests.harness.polling import wait
@@ -155,11 +155,19 @@ class Deployer:
         return time.monotonic() - stopped_s
 
     def _has_settled(self, pid: int, events: Events) -> bool:
-        """Check that retention has run, the bucket is idle, and no restore test is running."""
+        """Check that retention has run, only writes use the bucket, and no restore test runs."""
         if not events["pruned"]:
             return False
-        active_s = max(float(events["pruned"][0]), self.bucket.requests[-1].ended_s)
+        latest = list_background_requests(tuple(self.bucket.requests))[-1]
+        active_s = max(float(events["pruned"][0]), latest.ended_s)
         return time.monotonic() - active_s > _QUIET_S and not list_children(pid)
+
+
+def list_background_requests(requests: Sequence[BucketRequest]) -> list[BucketRequest]:
+    """Leave out what a release's writes cause: its own change segments and the check for rivals."""
+    uploaded = (request.key for request in requests if request.method == "PUT")
+    keys = {PREFIX + CLAIMS, *(key for key in uploaded if key.startswith(PREFIX + CHANGES))}
+    return [request for request in requests if request.key not in keys]
 
 
 def _collect_events(lines: Iterable[str], events: defaultdict[str, list[str]]) -> None:
