@@ -268,8 +268,10 @@ def test_sigterm_closes_after_the_main_thread_has_ended() -> None:
         "",
         "cp.close()\ncp = ControlPlane.open(data_dir='again')",
         "if not os.fork(): os._exit(0)\nos.wait()",
-        "cp.close()\nPath('trio.py').touch()\nsys.path.append('.')\n"
-        "cp = ControlPlane.open(data_dir='again')",
+        (
+            "cp.close()\nPath('trio.py').touch()\nsys.path.append('.')\n"
+            "cp = ControlPlane.open(data_dir='again')"
+        ),
     ],
     ids=["first", "reopened", "forked", "trio-installed"],
 )
