@@ -53,7 +53,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: scripts/simulate ${{ matrix.arguments }}
-        env:
-          PYTHON: python3.11

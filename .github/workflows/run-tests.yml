@@ -24,7 +24,7 @@ jobs:
     # The system tests install Debian's packages and npm's axe-core. They mount file systems and
     # create namespaces, so the container is privileged.
     container:
-      image: node:20-bookworm
+      image: node:26-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
@@ -34,6 +34,11 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - name: Install the Python of .python-version, with the library that uWSGI links to
+        run: |
+          version=$(cat .python-version)
+          micromamba create --yes --prefix /opt/python --channel conda-forge "python=$version" libpython
+          ln -s "/opt/python/bin/python$version" /usr/local/bin
       - name: Let git read a checkout that another user owns
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ inputs.arguments }}

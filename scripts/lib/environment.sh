@@ -37,7 +37,7 @@ install_development_tools() {
 
 ensure_environment() {
   local python wanted
-  python=$(find_python)
+  python=$(find_python "python$(cat "$root/.python-version")")
   wanted=$(hash_inputs "$python")
   # Two scripts that start at the same time must not build the same directory.
   exec 9<"$root/pyproject.toml"

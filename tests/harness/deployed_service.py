@@ -109,15 +109,17 @@ def define(release: str, table: str, node: str = "") -> Definition:
 
 def visit(release: str, table: str, cp: Any, key: str) -> Receipt:
     """Make a call as a release does. For version 2, this follows docs/how-to/extensions.md."""
-    receipt: Receipt
-    if release == "registers v2":
-        try:
-            receipt = define("added field", table).bind(cp).call(key).result
-        except Conflict:  # The next deploy has begun, and version 2 wrote the row.
-            receipt = define(release, table).bind(cp).call(key).result
-    else:
-        receipt = define(release, table).bind(cp).call(key).result
-    return receipt
+
+    def call(defining_release: str) -> Receipt:
+        receipt: Receipt = define(defining_release, table).bind(cp).call(key).result
+        return receipt
+
+    if release != "registers v2":
+        return call(release)
+    try:
+        return call("added field")
+    except Conflict:  # The next deploy has begun, and version 2 wrote the row.
+        return call(release)
 
 
 def compute_totals(receipts: list[Receipt]) -> Totals:

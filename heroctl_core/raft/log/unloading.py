@@ -103,9 +103,8 @@ def get_data_size(data: bytes) -> int:
     """Return the size in bytes of an entry's data, whether or not it is in memory."""
     if data[:1] != _REFERENCE_PREFIX:
         return len(data)
-    size_bytes: int
     _, _, _, size_bytes, _ = _REFERENCE.unpack(data)
-    return size_bytes
+    return int(size_bytes)
 
 
 def select_read_batch(entries: list[Entry], start: int) -> list[Entry]:

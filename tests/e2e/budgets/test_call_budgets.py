@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import sysconfig
 from pathlib import Path
 from typing import Any, Final
 
@@ -32,7 +33,8 @@ FRAME_BUDGETS: Final = {"write": 4, "follower": 6, "read": 2}
 Counts = dict[str, Any]
 
 needs_python_of_ci = pytest.mark.skipif(
-    sys.version_info[:2] != (3, 11), reason="each version's standard library makes other calls"
+    sysconfig.get_python_version() != (ROOT / ".python-version").read_text().strip(),
+    reason="each version's standard library makes other calls",
 )
 
 

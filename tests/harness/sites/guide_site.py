@@ -54,7 +54,7 @@ backup:
 # This has the result of scripts/install, but takes the dependencies from the tests' environment.
 _INSTALL = """set -e
 id heroctl || useradd --system --user-group --home-dir /var/lib/heroctl heroctl
-/usr/bin/python3 -m venv --without-pip /opt/heroctl
+{python} -m venv --without-pip /opt/heroctl
 cd /opt/heroctl/lib/python3*/site-packages
 mkdir dependencies heroctl_core heroctl_cli /backups
 mount --bind /source/{dependencies} dependencies
@@ -121,7 +121,8 @@ class GuideSite(ABC):
         stack.callback(self._network.detach, machine.pid)
         dependencies = Path(sysconfig.get_path("purelib")).relative_to(ROOT)
         program = Path(sys.executable).with_name("heroctl").relative_to(ROOT)
-        machine.must(_INSTALL.format(dependencies=dependencies, program=program))
+        python = Path(sys.executable).resolve()
+        machine.must(_INSTALL.format(python=python, dependencies=dependencies, program=program))
         machine.locate(BUCKET_CA).write_bytes(self._bucket.ca_file.read_bytes())
         return machine
 

@@ -125,13 +125,15 @@ class TransactionJournal:
 
     def _load_read(self, caller_kind: str, fields: dict[str, Any]) -> None:
         rows = {name: RowVersion(*version) for name, version in fields["rows"].items()}
-        read = Read(**fields | {"rows": rows})
+        fields = {**fields, "rows": rows}
+        read = Read(**fields)
         self.operations[read.id] = read
         counter = "gets" if len(rows) == 1 else "lists"
         self._count(caller_kind, "stale reads" if read.is_stale else counter)
 
     def _load_transaction(self, caller_kind: str, fields: dict[str, Any]) -> None:
-        transaction = Transaction(**fields | {"outcome": Outcome(fields["outcome"])})
+        fields = {**fields, "outcome": Outcome(fields["outcome"])}
+        transaction = Transaction(**fields)
         if transaction.id in self.operations:
             self._count(caller_kind, Outcome.UNKNOWN, -1)
         self._count(caller_kind, transaction.outcome)
