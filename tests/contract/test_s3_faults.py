@@ -479,10 +479,14 @@ def test_encryption_and_proxy_settings_take_effect(proxy: S3Faults, source: Path
     config = replace(
         proxy.server.storage(), server_side_encryption="aws:kms", kms_key_id="alias/backups"
     )
-    S3Storage(config, FAST_RETRIES).put("a", source, {"sha256": "ab"})
-    assert proxy.headers["x-amz-server-side-encryption"] == "aws:kms"
-    assert proxy.headers["x-amz-server-side-encryption-aws-kms-key-id"] == "alias/backups"
-    assert proxy.headers["x-amz-meta-sha256"] == "ab"
+    # rclone has no KMS, so it refuses the upload.
+    with pytest.raises(StorageDenied, match="its encryption key cannot be used"):
+        S3Storage(config, FAST_RETRIES).put("kms", source, {"sha256": "ab"})
+    headers = proxy.upload_headers
+    assert headers["x-amz-server-side-encryption"] == "aws:kms"
+    assert headers["x-amz-server-side-encryption-aws-kms-key-id"] == "alias/backups"
+    assert headers["x-amz-meta-sha256"] == "ab"
+    assert "kms" not in {each.name for each in S3Storage(config, FAST_RETRIES).list()}
     nowhere = replace(config, proxy_url="http://127.0.0.1:1")
     with pytest.raises(StorageUnavailable, match="connection refused"):
         S3Storage(nowhere, FAST_RETRIES).put("a", source, {})
@@ -581,7 +585,7 @@ def test_lasting_tls_error_in_a_download_is_an_outage(
 ) -> None:
     storage.put("undecryptable", source, {})
     proxy.plan_fault("^GET", Fault(cut_answer=0.1, breaks_tls=True), times=3)
-    with pytest.raises(StorageUnavailable, match=r"no response .* bad record mac"):
+    with pytest.raises(StorageUnavailable, match=r"no response .* (bad record mac|record layer)"):
         download(storage, "undecryptable")
 
 

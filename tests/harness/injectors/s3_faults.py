@@ -59,6 +59,7 @@ class S3Faults:
         self.upstream = behind
         self.requests: list[str] = []
         self.headers: dict[str, str] = {}
+        self.upload_headers: dict[str, str] = {}  # Those of the last PUT.
         self.writes_once = False
         self.listing_delay_s = 0.0
         self.region_faults: dict[str, Fault] = {}
@@ -90,6 +91,8 @@ class S3Faults:
         with self._lock:
             self.requests.append(request)
             self.headers = {name.lower(): value for name, value in headers}
+            if request.startswith("PUT"):
+                self.upload_headers = self.headers
             for region, fault in self.region_faults.items():
                 if f"/{region}/s3/" in self.headers["authorization"]:
                     return fault
