@@ -40,7 +40,7 @@ COMPILED: Final = (
         )
     ),
 )
-COMPILER: Final = ("mypy==2.4.1", "setuptools>=77")
+COMPILER: Final = ("mypy==2.5.0", "setuptools>=77")
 FLAGS: Final = ("CC", "CFLAGS", "CPPFLAGS", "LDFLAGS")  # setuptools passes these to the compiler.
 SETUP: Final = """
 import sys

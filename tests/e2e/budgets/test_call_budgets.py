@@ -33,7 +33,8 @@ FRAME_BUDGETS: Final = {"write": 4, "follower": 6, "read": 2}
 Counts = dict[str, Any]
 
 needs_python_of_ci = pytest.mark.skipif(
-    sysconfig.get_python_version() != (ROOT / ".python-version").read_text().strip(),
+    sysconfig.get_python_version() != (ROOT / ".python-version").read_text().strip()
+    or bool(sysconfig.get_config_var("Py_GIL_DISABLED")),
     reason="each version's standard library makes other calls",
 )
 

@@ -248,6 +248,15 @@ def test_start_without_a_data_directory(emptied: SiteMachine) -> None:
         operator.resolve_refusal("is empty", "server")
 
 
+def test_start_without_a_data_directory_or_backup_disk(
+    site: OperatedSite, emptied: SiteMachine
+) -> None:
+    mount = move_away(site.store)
+    with emptied.operate({"mount": mount}, situation="after a loss") as operator:
+        operator.commands_max += 1  # The restore is repeated once the disk is mounted.
+        operator.resolve_refusal("is empty", "server")
+
+
 def test_empty_cluster_over_earlier_backups(emptied: SiteMachine) -> None:
     start_empty_cluster(emptied)
     with emptied.operate() as operator:

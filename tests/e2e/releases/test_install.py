@@ -23,6 +23,7 @@ pytestmark = pytest.mark.slow
 
 BIN = Path(sys.executable).parent
 UV = BIN / "uv"
+THIS_PYTHON = f"--python={sys.executable}"  # Otherwise uv follows .python-version.
 # Private files that may be in a checkout.
 STRAY = (".env", "backup.key", "secrets/backup.key", "examples/deploy/secrets/node-1.key")
 # The commands that a user types in a second terminal after `heroctl dev`.
@@ -43,7 +44,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     for name in STRAY:
         (checkout / name).parent.mkdir(exist_ok=True)
         (checkout / name).write_text("a secret")
-    run(UV, "build", "--quiet", "--out-dir", checkout / "dist", cwd=checkout)
+    run(UV, "build", THIS_PYTHON, "--quiet", "--out-dir", checkout / "dist", cwd=checkout)
     (sdist,) = (checkout / "dist").glob("*.tar.gz")
     (wheel,) = (checkout / "dist").glob("*.whl")
     return {"checkout": checkout, "sdist": sdist, "wheel": wheel}
@@ -128,7 +129,16 @@ def test_sdist_contains_only_committed_files(built: dict[str, Path]) -> None:
 
 def test_pure_wheel_is_platform_independent(built: dict[str, Path], tmp_path: Path) -> None:
     env = {**os.environ, "HEROCTL_PURE": "1"}
-    build = [UV, "build", "--quiet", "--wheel", "--out-dir", tmp_path, built["checkout"]]
+    build = [
+        UV,
+        "build",
+        THIS_PYTHON,
+        "--quiet",
+        "--wheel",
+        "--out-dir",
+        tmp_path,
+        built["checkout"],
+    ]
     subprocess.run(build, env=env, check=True)
     (wheel,) = tmp_path.glob("*-py3-none-any.whl")
     shown = (
@@ -188,5 +198,5 @@ def test_build_cache_depends_on_compiler_flags() -> None:
 
 def run_with_hatch_build(code: str) -> str:
     """Run a line of Python with hatch_build imported, and return its output."""
-    python = ["run", "--quiet", "--no-project", "--with", "hatchling", "python", "-B", "-c"]
+    python = ["run", THIS_PYTHON, "--quiet", "--no-project", "--with=hatchling", "python", "-Bc"]
     return run(UV, *python, f"import hatch_build; {code}", cwd=ROOT)

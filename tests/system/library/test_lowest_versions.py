@@ -104,5 +104,6 @@ def test_lowest_build_backend_builds_a_wheel(
         "".join(f"{item.name}=={find_lower_bound(item)}\n" for item in requirements)
     )
     monkeypatch.setenv("HEROCTL_PURE", "1")
+    monkeypatch.setenv("UV_PYTHON", sys.executable)
     run(UV, "build", "--wheel", "--build-constraints", constraints, "--out-dir", tmp_path, cwd=ROOT)
     assert len(list(tmp_path.glob("heroctl-*-py3-none-any.whl"))) == 1
