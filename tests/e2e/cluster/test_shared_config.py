@@ -519,6 +519,7 @@ def test_others_cannot_be_declared_destroyed_while_they_store_backups(tmp_path: 
         with pytest.raises(RecoveryError, match=r"not destroyed: .*-g1-.* stored .* at far"):
             plane.lifecycle.resume(others_destroyed=True)
         assert plane.status().raft.fencing == "unconfirmed"
+        plane.jobs.put("never-uploaded", {})
         with pytest.raises(PartialCopy):
             plane.close()
     # The error's hint leads out of the situation.
