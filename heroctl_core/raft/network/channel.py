@@ -357,6 +357,7 @@ def _translate_tls_error(error: ssl.SSLError) -> Exception:
         return ValueError(f"it refused this node's certificate: {_ALERTS[reason]}")
     if reason == "HTTP_REQUEST":
         return ValueError(HTTP_ON_RAFT_PORT)
-    if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
+    is_closed = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError)
+    if is_closed or reason == "UNEXPECTED_EOF_WHILE_READING":  # This may come with another class.
         return ConnectionError("the connection was closed")
     return ValueError(f"the TLS 1.3 connection failed: {reason.lower().replace('_', ' ')}")

@@ -16,6 +16,7 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.crypto import pki
 from heroctl_core.raft.members.membership import CERTIFICATE_PREFIX
 from heroctl_core.raft.network.authentication import Certificate
+from heroctl_core.raft.network.channel import _translate_tls_error
 from heroctl_core.raft.network.credentials import PeerCredentials, TlsCredentials, TlsFiles
 from heroctl_core.raft.network.handshake import Relation
 from tests.harness.clock import ManualClock
@@ -290,3 +291,10 @@ def test_disconnect_during_the_handshake_is_not_reported(make: Make, authority: 
     assert one.transport.cut_off == 0
     assert one.refusals == []
     assert (two.hello.member_id, Relation.PEER) in one.relations
+
+
+def test_unexpected_end_of_the_stream_is_no_refusal() -> None:
+    """The ssl module does not always raise SSLEOFError for it."""
+    error = ssl.SSLError()
+    error.reason = "UNEXPECTED_EOF_WHILE_READING"
+    assert isinstance(_translate_tls_error(error), ConnectionError)
