@@ -479,7 +479,7 @@ def test_encryption_and_proxy_settings_take_effect(proxy: S3Faults, source: Path
     config = replace(
         proxy.server.storage(), server_side_encryption="aws:kms", kms_key_id="alias/backups"
     )
-    # rclone has no KMS, so it refuses the upload.
+    # rclone does not support KMS, so it refuses the upload.
     with pytest.raises(StorageDenied, match="its encryption key cannot be used"):
         S3Storage(config, FAST_RETRIES).put("kms", source, {"sha256": "ab"})
     headers = proxy.upload_headers

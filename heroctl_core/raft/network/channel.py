@@ -358,6 +358,7 @@ def _translate_tls_error(error: ssl.SSLError) -> Exception:
     if reason == "HTTP_REQUEST":
         return ValueError(HTTP_ON_RAFT_PORT)
     is_closed = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError)
-    if is_closed or reason == "UNEXPECTED_EOF_WHILE_READING":  # This may come with another class.
+    # The ssl module does not always raise SSLEOFError for an unexpected end of the stream.
+    if is_closed or reason == "UNEXPECTED_EOF_WHILE_READING":
         return ConnectionError("the connection was closed")
     return ValueError(f"the TLS 1.3 connection failed: {reason.lower().replace('_', ' ')}")

@@ -293,7 +293,7 @@ def test_disconnect_during_the_handshake_is_not_reported(make: Make, authority: 
     assert (two.hello.member_id, Relation.PEER) in one.relations
 
 
-def test_unexpected_end_of_the_stream_is_no_refusal() -> None:
+def test_unexpected_end_of_the_stream_counts_as_a_disconnect() -> None:
     """The ssl module does not always raise SSLEOFError for it."""
     error = ssl.SSLError()
     error.reason = "UNEXPECTED_EOF_WHILE_READING"
