@@ -114,6 +114,7 @@ if TYPE_CHECKING:
     from .locks.groups import GroupMember, Groups, Membership
     from .locks.lock import Lock
     from .node.backups.doctor import Doctor
+    from .node.hooks.snapshot_hooks import SnapshotHooks
     from .node.restores.lifecycle import Lifecycle
     from .node.restores.restore_test_host import DrillHost
     from .node.restores.snapshots import Snapshots, restore
@@ -138,7 +139,6 @@ if TYPE_CHECKING:
     from .state.machine import View
     from .state.outcome import Applied, Outcome, Rejected
     from .state.points import Sample
-    from .state.snapshot_hooks import SnapshotHooks
     from .state.table_view import TableView
     from .tasks.runner import ActiveRun
     from .typed_extension import AsyncTypedTable, TypedExtension, TypedTable
@@ -260,7 +260,7 @@ _MODULE_BY_NAME: Final = {
         "state.machine": "View",
         "state.outcome": "Applied Outcome Rejected",
         "state.points": "Sample",
-        "state.snapshot_hooks": "SnapshotHooks",
+        "node.hooks.snapshot_hooks": "SnapshotHooks",
         "state.table_view": "TableView",
         "tasks.runner": "ActiveRun",
         "typed_extension": "AsyncTypedTable TypedExtension TypedTable",

@@ -373,7 +373,7 @@ class StorageUnavailable(StorageError):
 
 
 class PartialCopy(StorageError):
-    """The data was saved locally, but at least one backup destination does not have it."""
+    """Only a part succeeded: a destination is missing the data, or a hook has failed."""
 
     reason = "partial_copy"
 

@@ -50,6 +50,7 @@ class BackupRunJson(UploadsJson):
     ended_at: Time | None
     size_bytes: int | None
     warning: NotRequired[str]
+    missing_data: NotRequired[str]
 
 
 class DestinationLagJson(TypedDict):
@@ -354,6 +355,7 @@ class SnapshotSummaryJson(TypedDict):
     stale: bool
     counts: dict[str, int]
     warning: NotRequired[Newer[str | None]]
+    missing_data: NotRequired[str]
     file_key: NotRequired[str]
     run: NotRequired[str | None]
     copies: NotRequired[dict[str, CopyJson]]

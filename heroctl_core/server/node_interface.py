@@ -74,6 +74,8 @@ class SnapshotInterface(Protocol):
     def save(self, path: Path, *, encrypted: bool = True, actor: Actor = ...) -> Snapshot:
         """Write a verified archive to `path`, using this node's local state if there is no quorum.
 
+        The data that a hook could not supply is named in the result.
+
         Raises:
             Denied: The actor does not have permission.
             NoKey: No backup key is available.
@@ -225,7 +227,7 @@ class ApiNode(Protocol):
     @property
     def watches(self) -> Watches: ...
     @property
-    def snapshot(self) -> SnapshotInterface: ...
+    def _snapshot_saver(self) -> SnapshotInterface: ...
     @property
     def _planned(self) -> Planned: ...
     @property

@@ -135,7 +135,7 @@ def save_snapshot(
         actor.check("restore", "snapshot", "*")  # The key reveals every secret in the archive.
         check_no_rows_hidden(actor, "receive the key of an archive")
     if not call.parse_flag("upload"):
-        saved = node.snapshot.save(path, encrypted=encrypted, actor=actor)
+        saved = node._snapshot_saver.save(path, encrypted=encrypted, actor=actor)
         summary = summarize_snapshot(saved)
         if with_key and (file_key := node.repository.read_file_key(path)) is not None:
             summary["file_key"] = b64encode(file_key).decode()
@@ -143,11 +143,13 @@ def save_snapshot(
     if not encrypted:
         raise UsageError("an unencrypted snapshot cannot be uploaded to backup destinations")
     node._planned.check(actor)
-    saved = node.snapshot.save(path, actor=actor)
+    saved = node._snapshot_saver.save(path, actor=actor)
     run = None
     if not saved._has_captured_data:  # Such data means that there was no quorum.
         with suppress(NotApplied):
-            run = node._planned.record_snapshot(path, saved._omitted_secrets, actor=actor).name
+            run = node._planned.record_snapshot(
+                path, saved._omitted_secrets, actor=actor, _missing_data=saved._missing_data
+            ).name
     return path, saved, {**summarize_snapshot(saved), "run": run}
 
 

@@ -207,7 +207,7 @@ def build_problem_document(error: HeroctlError) -> ProblemJson:
 
 def summarize_snapshot(saved: Snapshot) -> SnapshotSummaryJson:
     """Return the snapshot details that are sent in the X-Heroctl-Snapshot header."""
-    return {
+    summary: SnapshotSummaryJson = {
         "size_bytes": saved.size_bytes,
         "sha256": saved.sha256,
         "revision": saved.revision,
@@ -215,6 +215,9 @@ def summarize_snapshot(saved: Snapshot) -> SnapshotSummaryJson:
         "counts": dict(saved.counts),
         "warning": saved.warning,
     }
+    if saved._missing_data:
+        summary["missing_data"] = saved._missing_data
+    return summary
 
 
 def encode_if_valid(value: Any) -> bytes | None:

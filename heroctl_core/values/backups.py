@@ -104,7 +104,7 @@ class Snapshot:
         counts: The numbers of `jobs`, `secrets`, `acl_rules` and `nodes`, and the row count of each
             non-empty `ext-...` table.
         duration_s: The time that the save took.
-        warning: A description of what had to be omitted, such as the data of a hook, or None.
+        warning: A description of what had to be omitted, such as a damaged secret, or None.
     """
 
     size_bytes: int
@@ -114,8 +114,9 @@ class Snapshot:
     counts: Mapping[str, int]
     duration_s: float
     warning: str | None = None
-    # Only this part of the warning goes into the record of a run, where every release takes it for
-    # the alert `secret_closed`.
+    # The two parts of the warning. Only the second goes into the `error` of a run, which every
+    # release takes for the alert `secret_closed`.
+    _missing_data: str | None = field(default=None, kw_only=True, repr=False, compare=False)
     _omitted_secrets: str | None = field(default=None, kw_only=True, repr=False, compare=False)
     # Whether the archive has data that the cluster has not stored, so that it cannot be a backup.
     _has_captured_data: bool = field(default=False, kw_only=True, repr=False, compare=False)

@@ -51,7 +51,8 @@ class BackupActions(Service):
             The snapshot's name, size and copies.
 
         Raises:
-            PartialCopy: A destination has not stored the snapshot. The upload is retried.
+            PartialCopy: A destination has not stored the snapshot. The upload is retried. Or the
+                snapshot is stored, but without the current data of a hook.
             UsageError: Backups are off.
             Denied: The caller does not have permission.
             RecoveryError: The cluster is paused or is a rehearsal.

@@ -33,6 +33,7 @@ from ...catalogue.values import (
 )
 from ...errors import CommandRejected, NodeFault, NotAnArchive, NotApplied, UsageError
 from ...limits import TRANSFER_TIMEOUT_S
+from ...responses.missing_data import check_no_data_missing
 from ...values.backups import ClusterPosition, Snapshot
 from ..documents import RemoteRestoreReport, parse_dataclass
 from ..wire import build_call, build_path
@@ -55,6 +56,9 @@ class Snapshots(RemoteService):
 
         A path is created only if the download is complete. A stream may have received a part of the
         archive when this raises.
+
+        Raises:
+            PartialCopy: The archive is complete, except for the current data of a hook.
         """
         if not (isinstance(target, str | Path) or hasattr(target, "write")):
             raise UsageError(f"target is {target!r}, neither a path nor a file")
@@ -73,6 +77,7 @@ class Snapshots(RemoteService):
         ):
             await self._check_node_responds()
             received = await self._client.download("/v1/snapshot", query, sink)
+        check_no_data_missing(received.summary.get("missing_data"), received.summary.get("warning"))
         return parse_dataclass(Snapshot, received.summary, duration_s=monotonic() - started_s)
 
     async def restore(
@@ -91,6 +96,9 @@ class Snapshots(RemoteService):
         """Upload an archive, and replace the state of the running cluster with it.
 
         The node decrypts the archive with its own keys. `force_bootstrap` needs the unix socket.
+
+        Raises:
+            PartialCopy: The rows are restored, but the node has not loaded the data of a hook.
         """
         is_stream = hasattr(source, "read")
         query = {
@@ -163,7 +171,8 @@ class Backups(RemoteService):
                 including newer writes. This can take effect even if the run fails.
 
         Raises:
-            PartialCopy: A destination has not stored the snapshot. The upload is retried.
+            PartialCopy: A destination has not stored the snapshot. The upload is retried. Or the
+                snapshot is stored, but without the current data of a hook.
             OutcomeUnknown: The time of `within` has elapsed. The run continues.
         """
         check_type("accept_older", accept_older, bool)
@@ -174,6 +183,7 @@ class Backups(RemoteService):
         )
         run = await procedures.wait_for_backup_run(api, started["name"], until_s=until_s)
         procedures.check_all_copies_stored(run)
+        check_no_data_missing(run.get("missing_data"), run.get("warning"))
         return parse_backup_result(run)
 
     async def status(self) -> BackupStatus:

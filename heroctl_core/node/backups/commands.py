@@ -14,6 +14,7 @@ from ...catalogue.records.backup_results import (
 )
 from ...client.blocking import backup_procedures as procedures
 from ...responses.backup_waits import has_run_ended, has_test_ended
+from ...responses.missing_data import check_no_data_missing
 from ...server.backups import build_backup_status, build_restore_test_list
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ class LocalBackupCommands:
         started = procedures.request_backup_run(self, accept_older=accept_older, until_s=until_s)
         run = procedures.wait_for_backup_run(self, started["name"], until_s=until_s)
         procedures.check_all_copies_stored(run)
+        check_no_data_missing(run.get("missing_data"), run.get("warning"))
         return parse_backup_result(run)
 
     def status(self) -> BackupStatus:

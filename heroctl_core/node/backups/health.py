@@ -93,12 +93,6 @@ class BackupHealth:
         scheduler = self._get_services().scheduler
         return {} if scheduler is None else {**scheduler.counters.sent}
 
-    @property
-    def run_warnings(self) -> Mapping[str, str]:
-        """The warning of this node's latest backup, if it has one, by the name of its run."""
-        scheduler = self._get_services().scheduler
-        return {} if scheduler is None else {**scheduler.counters.warnings}
-
     def get_repaired_losses(self) -> Mapping[str, DamageFinding]:
         """Return the latest loss that self-repair has replaced at each location."""
         scheduler = self._get_services().scheduler

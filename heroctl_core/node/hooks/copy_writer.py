@@ -37,26 +37,34 @@ class CopyWriter:
         """Return the head in this node's state. This never blocks."""
         return saved_copy.decode_head(self._get_row(saved_copy.HEAD))
 
+    def read_current_head(self) -> Head | None:
+        """Return the head like `read_head`, or None if the copy is marked as outdated."""
+        return self.read_head() if self._get_row(saved_copy.OUTDATED) is None else None
+
     def mark_outdated(self) -> None:
         """Record that this member may have newer data than the copy, until the next save."""
         if self._get_row(saved_copy.OUTDATED) is None:
             with suppress(HeroctlError):  # The save that follows or precedes it reports the cause.
                 self._call(saved_copy.encode_outdate())
 
-    def write(self, head: Head, data: bytes, check: Callable[[], None]) -> None:
-        """Replace the copy, unless it is equal. `check` raises if `data` must not be stored."""
+    def write(self, head: Head, data: bytes | bytearray, check: Callable[[], None]) -> Head:
+        """Replace the copy, unless it is equal, and return its head.
+
+        `check` raises if `data` must not be stored.
+        """
         for _ in range(_RETRIES):
             with suppress(Conflict):
                 return self._write_once(head, data, check)
             self._wait_for_rival()
         return self._write_once(head, data, check)
 
-    def _write_once(self, head: Head, data: bytes, check: Callable[[], None]) -> None:
+    def _write_once(self, head: Head, data: bytes | bytearray, check: Callable[[], None]) -> Head:
         check()
         self._reader.wait_for_barrier("linearizable")
         check()
-        if self._is_stored(head):
-            return
+        stored = self.read_current_head()
+        if stored is not None and replace(stored, saved_ms=head.saved_ms) == head:
+            return stored
         writer = os.urandom(saved_copy.WRITER_BYTES)
         self._call(saved_copy.encode_begin(writer, head))
         # `check` now sees any restore before that call. A later one removes the writer's row.
@@ -70,6 +78,7 @@ class CopyWriter:
             self._call(saved_copy.encode_chunk(writer, chunk))
         check()
         self._call(saved_copy.encode_commit(writer, head))
+        return head
 
     def _require_room(self, new_bytes: int) -> None:
         """Refuse a save that would stop halfway, and leave a full state that refuses all writes."""
@@ -77,12 +86,6 @@ class CopyWriter:
         if self._replicator.machine.size_bytes + new_bytes >= limit_bytes:
             message = f"{new_bytes} more bytes would exceed the state's limit of {limit_bytes}"
             raise CommandRejected("too_large", message)
-
-    def _is_stored(self, head: Head) -> bool:
-        stored = self.read_head()
-        if stored is None or self._get_row(saved_copy.OUTDATED) is not None:
-            return False
-        return replace(stored, saved_ms=head.saved_ms) == head
 
     def _wait_for_rival(self) -> None:
         """Wait while another member's save advances, so that this one does not overtake it."""

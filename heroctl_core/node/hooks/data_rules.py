@@ -85,6 +85,17 @@ def choose_step(facts: DataFacts) -> DataStep:
     return DataStep.LOAD
 
 
+def is_load_certain(facts: DataFacts) -> bool:
+    """Check whether a starting member replaces its data anyway, or has never had any.
+
+    The member may not have applied its whole log yet, so an earlier restore proves nothing.
+    """
+    if facts.marker is None:
+        return False
+    restored = facts.marker.restored
+    return restored is None or (restored < facts.restored and choose_step(facts) is DataStep.LOAD)
+
+
 def choose_initial_marker(
     stored: DataMarker | None, *, on_disk: bool, is_node_empty: bool
 ) -> DataMarker | None:

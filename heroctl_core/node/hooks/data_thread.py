@@ -8,21 +8,25 @@ import queue  # Its classes are looked up at each use, because gevent may replac
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from typing import Final
+from functools import partial
+from typing import Final, Protocol
 
 from ...base.logged_errors import redact_exception
 from ...base.threads import create_library_thread
 from ...errors import HeroctlError
 from ...state.saved_copy import Head
 from .calls import HookCalls, describe_error
+from .data_adapter import HookFailed
 from .data_rules import DataStep, choose_step
-from .member_data import HookFailed, MemberData, Overtaken
+from .member_data import MemberData, Overtaken
 from .waits import NOT_OPENED, Opening, wait_until
 
 NOT_LOADED: Final = "this member has not loaded the saved copy yet"
-_POLL_S: Final = 0.1
+SAVE_EVERY_MIN_S: Final = 60.0
+_POLL_S: Final = 0.1  # The thread polls only while a step is pending.
+_START_CHECK_S: Final = 10.0  # A `serialize` that takes longer has found its data.
 _FIRST_RETRY_S: Final = 0.5
 _SAVE_RETRY_MAX_S: Final = 60.0
 _LOAD_RETRY_MAX_S: Final = 10.0  # The member is not ready in the meantime.
@@ -44,7 +48,16 @@ class DataRequest:
     is_save: bool
     is_done: bool = False
     cause: str | None = None
-    copy: tuple[Head, bytes] | None = None
+    copy: tuple[Head, bytes | bytearray] | None = None
+
+
+class SavingNode(Protocol):
+    """What a thread needs to know about its node, and its one request to that node."""
+
+    def has_quorum(self) -> bool: ...
+    def is_leader(self) -> bool: ...
+    def get_backup_interval_s(self) -> float: ...
+    def start_upload(self) -> None: ...
 
 
 class DataThread:
@@ -56,13 +69,16 @@ class DataThread:
     """
 
     def __init__(
-        self, data: MemberData, calls: HookCalls, opening: Opening, has_quorum: Callable[[], bool]
+        self, data: MemberData, calls: HookCalls, opening: Opening, node: SavingNode
     ) -> None:
         self.data = data
         self.failure: str | None = None
         self._calls = calls
         self._opening = opening
-        self._has_quorum = has_quorum
+        self._node = node
+        self._start_results: list[Exception | None] = []
+        self._interval_began_s = time.monotonic()
+        self._is_first_interval = True
         self._requests: queue.SimpleQueue[DataRequest | None] = queue.SimpleQueue()
         self._is_save_wanted = False
         self._restored = 0  # A new restore ends the backoff.
@@ -71,10 +87,13 @@ class DataThread:
         self._thread = create_library_thread(self._run, name=f"heroctl-data-{data.name}")
 
     def start(self) -> None:
+        """Start the thread, and raise NodeFault if the member may have lost its data."""
         self._thread.start()
+        if wait_until(lambda: self._start_results, _START_CHECK_S) and self._start_results[0]:
+            raise self._start_results[0]
 
     def wake(self) -> None:
-        """Make the thread check for a due load now."""
+        """Make the thread check for a due step now. This never blocks."""
         self._requests.put(None)
 
     def close(self, hook_timeout_s: float) -> None:
@@ -92,6 +111,7 @@ class DataThread:
         if not self._opening.wait():
             # Otherwise a new cluster would have no copy until its second snapshot.
             self._is_save_wanted |= is_save and self.data.gather_facts().head is None
+            self.wake()
             return replace(request, is_done=True, cause=NOT_OPENED)
         if self._find_obstacle(hook_timeout_s) is None:
             self._requests.put(request)
@@ -109,6 +129,7 @@ class DataThread:
         if request.is_save:
             self.data.mark_outdated()
             self._is_save_wanted = True
+            self.wake()
         return cause
 
     def _find_obstacle(self, hook_timeout_s: float | None) -> str | None:
@@ -120,8 +141,37 @@ class DataThread:
     # -- On the thread
 
     def _run(self) -> None:
-        while not self.data.is_closed:
-            self._serve(self._take_requests())
+        with closing(self.data):
+            try:
+                self.data.check_at_start()
+            except Exception as error:  # noqa: BLE001 - `start` raises it
+                self._start_results.append(error)
+            else:
+                self._start_results.append(None)
+            while not self.data.is_closed:
+                requests = self._take_requests()
+                self._end_interval_if_due()
+                self._serve(requests)
+
+    def _get_interval_end_s(self) -> float:
+        return self._interval_began_s + max(SAVE_EVERY_MIN_S, self._node.get_backup_interval_s())
+
+    def _end_interval_if_due(self) -> None:
+        if (now_s := time.monotonic()) >= self._get_interval_end_s():
+            self._interval_began_s = now_s
+            self._is_first_interval = False
+            if self._node.is_leader() and self.data.may_have_changed():
+                self._is_save_wanted = True
+
+    def _compute_wait_s(self) -> float:
+        """Return the time until a step may be due. A change of the node wakes the thread."""
+        now_s = time.monotonic()
+        # A reload may shorten the interval.
+        until_s = min(self._get_interval_end_s(), now_s + SAVE_EVERY_MIN_S)
+        facts = self.data.gather_facts()
+        if self._is_save_wanted or facts.is_unsaved_survivor or not facts.is_loaded:
+            until_s = min(until_s, max(self._retry_at_s, now_s + _POLL_S))
+        return max(0.0, until_s - now_s)
 
     def _serve(self, requests: list[DataRequest]) -> None:
         cause = self._take_steps(is_requested=any(request.is_save for request in requests))
@@ -133,7 +183,7 @@ class DataThread:
         """Return all waiting requests, so that one save can answer several."""
         requests = []
         with suppress(queue.Empty):
-            requests.append(self._requests.get(timeout=_POLL_S))
+            requests.append(self._requests.get(timeout=self._compute_wait_s()))
             while True:
                 requests.append(self._requests.get_nowait())
         return [request for request in requests if request is not None]
@@ -152,14 +202,15 @@ class DataThread:
                 return cause
             step = self._choose_step(is_requested=is_requested)
         if step is DataStep.SAVE:
-            return self._attempt("save", self._save, _SAVE_RETRY_MAX_S)
+            save = partial(self._save, is_requested=is_requested)
+            return self._attempt("save", save, _SAVE_RETRY_MAX_S)
         return NOT_LOADED
 
     def _choose_step(self, *, is_requested: bool) -> DataStep:
         facts = replace(
             self.data.gather_facts(),
             # The caller may have seen a quorum that the status does not show yet.
-            has_quorum=is_requested or self._has_quorum(),
+            has_quorum=is_requested or self._node.has_quorum(),
             has_opened=self._opening.has_returned,
             is_save_wanted=is_requested or self._is_save_wanted,
         )
@@ -170,14 +221,16 @@ class DataThread:
             self._is_save_wanted = False
         self.failure = None
 
-    def _save(self) -> None:
+    def _save(self, *, is_requested: bool) -> None:
         self._is_save_wanted = False  # A caller that stops waiting for this save sets it again.
         try:
-            self.data.save()
+            has_changed = self.data.save()
         except BaseException:
             self._is_save_wanted = True
             raise
         self.failure = None
+        if has_changed and not is_requested:  # The copy must not wait for a second interval.
+            self._node.start_upload()
 
     def _capture(self, request: DataRequest) -> str | None:
         if not self.data.gather_facts().is_loaded:
@@ -204,6 +257,9 @@ class DataThread:
         return None
 
     def _report_failure(self, label: str, error: Exception) -> str:
+        # A service usually creates its file after `open`, and so may do that after the first save.
+        if self._is_first_interval and self.data.is_yet_to_be_created(error):
+            return str(error)
         traced: BaseException | None
         if isinstance(error, HookFailed):
             cause = str(error)

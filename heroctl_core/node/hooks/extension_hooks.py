@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import logging
-import threading
+import queue  # Its classes are looked up at each use, because gevent may replace them later.
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ...base.callbacks import log_callback_error
@@ -18,24 +18,29 @@ from ...interpreter import is_dedicated_process
 from ...raft.datadir.header import RESTORED_INDEX
 from ...raft.interface import Mode
 from ...state.extensions import Extension
+from ...state.saved_copy import HEAD
 from .calls import HookCalls
+from .closing_save import ClosingSave
 from .restore_hooks import RestoreHooks, record_baseline
 from .save_hooks import ExtensionSaveHooks
 from .service_data import ServiceData
+from .snapshot_hooks import SnapshotHooks
 from .waits import Opening
 
 if TYPE_CHECKING:
     from ...catalogue.catalogue import Catalogue
+    from ...raft.datadir.directory import DataDirectory
     from ...raft.runtime import Runtime
 
-_POLL_INTERVAL_S: Final = 0.1
+_POLL_INTERVAL_S: Final = 0.1  # This applies while a call or a hook is pending.
+_IDLE_INTERVAL_S: Final = 2.0  # A stuck engine or `apply` cannot wake the thread.
 _DUMP_TIMEOUT_S: Final = 5.0
 
 log = logging.getLogger("heroctl.extensions")
 
 
 class ExtensionHooks:
-    """A thread that polls the node ten times a second and calls extension hooks.
+    """A thread that calls extension hooks when the engine reports a change.
 
     The thread is not started if there are no extensions.
 
@@ -43,6 +48,7 @@ class ExtensionHooks:
         opening: The progress of `open`, which the runner updates.
         data: The data of the `SnapshotHooks`, which has its own threads.
         save_hooks: The hooks that a snapshot calls.
+        closing_save: The last call of `before_save`.
     """
 
     def __init__(
@@ -50,9 +56,13 @@ class ExtensionHooks:
         runtime: Runtime,
         extensions: Sequence[Extension],
         catalogue: Catalogue,
-        data_dir: Path,
+        directory: DataDirectory,
+        *,
+        get_backup_interval_s: Callable[[], float],
+        start_upload: Callable[[], None],
     ) -> None:
         """Find out which hooks are due. Call this before the runtime starts to change the log."""
+        data_dir = directory.path
         self._runtime = runtime
         self._extensions = extensions
         self._call_queue = catalogue.calls
@@ -71,7 +81,16 @@ class ExtensionHooks:
             # The node process of `connect` has no client, so a hook that needs one always fails.
             only_logs_failures=is_dedicated_process(),
         )
-        self.data = ServiceData(runtime, extensions, catalogue, data_dir, self._calls, self.opening)
+        self.data = ServiceData(
+            runtime,
+            extensions,
+            catalogue,
+            directory,
+            self._calls,
+            self.opening,
+            get_backup_interval_s=get_backup_interval_s,
+            start_upload=start_upload,
+        )
         writer = catalogue.writer
         self.save_hooks = ExtensionSaveHooks(
             runtime,
@@ -81,16 +100,36 @@ class ExtensionHooks:
             self._is_restore_pending,
             lambda: writer.stored_writes is not None and writer.stored_writes.needs_snapshot,
         )
+        self.closing_save = ClosingSave(self.save_hooks)
         self._mode: Mode | None = None
-        self._stopped = threading.Event()
-        self._thread = create_library_thread(self._poll_until_stopped, name="heroctl-hooks")
+        self._data_sections = [e.section for e in extensions if isinstance(e, SnapshotHooks)]
+        self._observed: object = None  # Only the engine thread uses this.
+        self._is_stopped = False
+        self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self._thread = create_library_thread(self._run, name="heroctl-hooks")
 
     def start(self) -> None:
-        """Start the polling thread and the thread for calls, if there are extensions."""
+        """Start the threads, if there are extensions.
+
+        Raises:
+            NodeFault: This member may have lost the data of a `SnapshotHooks`.
+        """
         if self._extensions:
+            self._runtime.on_status(self._wake_if_changed)
             self._call_queue.start()  # No thread can be started later, in an `atexit` function.
+            self.closing_save.start()
             self._thread.start()
             self.data.start()
+
+    def _wake_if_changed(self, mode: Mode) -> None:
+        machine = self._runtime.machine
+        heads = [machine.get(section, HEAD) for section in self._data_sections]
+        # A restore changes the epoch or, if it starts a generation, the header.
+        observed = (mode, machine.epoch, self._runtime.header, heads)
+        if observed != self._observed:
+            self._observed = observed
+            self._wakeups.put(None)
+            self.data.wake()
 
     def list_problems(self) -> dict[str, str]:
         """Describe the failing or hanging hook of each extension that has one."""
@@ -107,7 +146,9 @@ class ExtensionHooks:
 
     def close(self) -> None:
         """Wait for any running hook. Call this between closing the calls and the runtime."""
-        self._stopped.set()
+        self._is_stopped = True
+        self._wakeups.put(None)
+        self.closing_save.close()
         join_threads([self._thread])
         if self._extensions:
             self._write_raft_snapshot_on_close()
@@ -161,10 +202,16 @@ class ExtensionHooks:
         except BaseException as error:  # noqa: BLE001 - it must not stop the node or other hooks
             log_callback_error(log, f"a hook of extension {extension.name}", error)
 
-    def _poll_until_stopped(self) -> None:
-        while not self._stopped.wait(_POLL_INTERVAL_S):
+    def _run(self) -> None:
+        while not self._is_stopped:
             self._call_queue.fail_expired()
             self.call_due_hooks()
+            with suppress(queue.Empty):
+                self._wakeups.get(timeout=_POLL_INTERVAL_S if self._is_busy() else _IDLE_INTERVAL_S)
+
+    def _is_busy(self) -> bool:
+        is_pending = any(self._is_restore_pending(each.name) for each in self._extensions)
+        return is_pending or self._call_queue.has_pending_calls
 
 
 def _is_first_start_after_restore(runtime: Runtime) -> bool:

@@ -8,11 +8,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ... import limits
 from ...base.clock import rfc3339
 from ...catalogue.records.backup_store import read_restored_revision
 from ...catalogue.records.declarations import RESTORED
@@ -22,22 +20,21 @@ from ...raft.datadir.checks import read_receipt
 from ...raft.datadir.data_marker import DataMarker, read_data_marker, write_data_marker
 from ...state import saved_copy
 from ...state.saved_copy import Head
-from .calls import HookCalls, describe_error
+from .calls import HookCalls
 from .copy_writer import CopyWriter
-from .data_rules import DataFacts, DataStep, choose_initial_marker, choose_step
+from .data_adapter import HookFailed, NotCreated, PresentData
+from .data_rules import DataFacts, DataStep, choose_initial_marker, choose_step, is_load_certain
+from .file_record import FileRecord
 from .replaced_files import keep_data_before_retry, keep_replaced_data
 
 if TYPE_CHECKING:
     from ...catalogue.catalogue import Catalogue
+    from ...raft.datadir.directory import DataDirectory
     from ...raft.runtime import Runtime
-    from ...state.snapshot_hooks import SnapshotHooks
     from ...state.table_view import TableView
+    from .snapshot_hooks import SnapshotHooks
 
 log = logging.getLogger("heroctl.extensions")
-
-
-class HookFailed(Exception):
-    """A function of the service has raised an exception, or returned an unusable value."""
 
 
 class Overtaken(Exception):
@@ -58,7 +55,7 @@ class MemberData:
         hooks: SnapshotHooks,
         runtime: Runtime,
         catalogue: Catalogue,
-        data_dir: Path,
+        directory: DataDirectory,
         calls: HookCalls,
     ) -> None:
         """Read the marker. Call this before the runtime starts, so that an empty node shows."""
@@ -67,8 +64,10 @@ class MemberData:
         self._hooks = hooks
         self._runtime = runtime
         self._catalogue = catalogue
-        self._data_dir = data_dir
-        self._calls = calls
+        self._data_dir = data_dir = directory.path
+        record = FileRecord(data_dir, hooks.name)
+        self._adapter = hooks._create_adapter(record, calls, directory.spool)
+        self._last_save: tuple[object, Head | None] | None = None  # The data's version and copy.
         self._writer = CopyWriter(hooks, runtime, catalogue)
         self.marker = read_data_marker(data_dir, hooks.name)
         initial = choose_initial_marker(
@@ -77,6 +76,26 @@ class MemberData:
         if initial is not None:
             self._set_marker(initial)
         self._is_resuming = initial is not None and initial.is_set_aside
+
+    def check_at_start(self) -> None:
+        """Make a load due if the data is lost, and that load would replace nothing.
+
+        Raises:
+            NodeFault: The data may be lost, and the operator must choose.
+        """
+        facts = self.gather_facts()
+        facts = replace(facts, continues=self._read_continues(facts.restored))
+        if is_load_certain(facts):
+            return
+        if self._adapter.check_at_start(self._get_restored(), has_copy=facts.head is not None):
+            self._set_marker(DataMarker())
+
+    def _get_restored(self) -> int | None:
+        return None if self.marker is None else self.marker.restored
+
+    def close(self) -> None:
+        """Close what the loads and saves have opened. Call this on their thread."""
+        self._adapter.close()
 
     def gather_facts(self) -> DataFacts:
         """Return the facts in this node's state. This never blocks."""
@@ -104,7 +123,7 @@ class MemberData:
         is_outdated = rows.get(saved_copy.OUTDATED) is not None
         if step is DataStep.LOAD:
             assert facts.head is not None
-            self._load(rows, facts.head)
+            self._load(rows, facts.head, facts.restored)
             if is_outdated:
                 log.warning(
                     "extension %s has loaded an outdated copy, saved at %s: a later save failed "
@@ -112,8 +131,11 @@ class MemberData:
                     self.name,
                     rfc3339(facts.head.saved_ms),
                 )
-        elif is_outdated and facts.head is None and step is DataStep.KEEP:
-            log.warning("extension %s has no copy to load: no save has finished", self.name)
+        else:
+            if is_outdated and facts.head is None and step is DataStep.KEEP:
+                log.warning("extension %s has no copy to load: no save has finished", self.name)
+            self._check_not_closed()
+            self._adapter.keep(self._get_restored(), facts.restored)
         has_survivor_data = step is DataStep.KEEP_AS_SURVIVOR or facts.is_survivor_saved
         self._set_marker(DataMarker(facts.restored, has_survivor_data))
         self._is_resuming = False
@@ -126,16 +148,19 @@ class MemberData:
             raise Overtaken(error.message) from error
         rows = view.tables[self._hooks.section]
         restored = find_milestone(view, RESTORED)
-        receipt = read_receipt(self._data_dir)
         facts = DataFacts(
             marker=self.marker,
             head=saved_copy.read_head(rows),
             restored=restored,
-            continues=receipt.get("continues") if receipt.get("revision") == restored else None,
+            continues=self._read_continues(restored),
         )
         return facts, rows
 
-    def _load(self, rows: TableView, head: Head) -> None:
+    def _read_continues(self, restored: int) -> int | None:
+        receipt = read_receipt(self._data_dir)
+        return receipt.get("continues") if receipt.get("revision") == restored else None
+
+    def _load(self, rows: TableView, head: Head, restored: int) -> None:
         if self._is_resuming:  # The service may have written more since the last attempt.
             self._set_aside(head, keep_data_before_retry)
             self._is_resuming = False
@@ -143,20 +168,21 @@ class MemberData:
             is_set_aside = self._hooks._on_disk and self._set_aside(head, keep_replaced_data)
             # After a crash from here on, the data may be neither old nor new.
             self._set_marker(DataMarker(is_set_aside=is_set_aside))
+        if self._adapter.is_load_atomic:  # If it fails, the service can continue to write.
+            self._is_resuming = self.marker is not None and self.marker.is_set_aside
         if (data := saved_copy.join_chunks(rows, head)) is None:
             raise HookFailed("the saved copy is missing a chunk")
-        self._call_hook("deserialize", partial(self._hooks._deserialize, data))
+        self._check_not_closed()
+        self._adapter.deserialize(data, restored)
 
-    def _set_aside(self, head: Head, keep: Callable[[Path, str, bytes], Path]) -> bool:
-        """Keep the present data unless it equals the copy. Return False if it cannot be read."""
-        try:
-            data = self._call_serialize()
-        except HookFailed as error:  # A new machine may have nothing to serialize.
-            log.warning("extension %s loads without keeping its data: %s", self.name, error)
+    def _set_aside(self, head: Head, keep: Callable[[Path, str, PresentData], Path]) -> bool:
+        """Keep the present data unless it equals the copy. Return False if there is none."""
+        self._check_not_closed()
+        if (present := self._adapter.read_present()) is None:
             return False
         self._check_not_closed()
-        if saved_copy.list_chunk_keys(data) != head.chunks:
-            path = keep(self._data_dir, self.name, data)
+        if present.wal or saved_copy.list_chunk_keys(present.data) != head.chunks:
+            path = keep(self._data_dir, self.name, present)
             log.warning("extension %s loads the copy; its earlier data is in %s", self.name, path)
         return True
 
@@ -173,19 +199,21 @@ class MemberData:
 
     # -- Saving
 
-    def serialize(self) -> tuple[Head, bytes]:
+    def may_have_changed(self) -> bool:
+        """Check whether the data may differ from the copy, without calling a hook."""
+        return self._last_save != (self._adapter.read_version(), self._writer.read_current_head())
+
+    def serialize(self) -> tuple[Head, bytes | bytearray]:
         """Return the member's data with its head, or raise HookFailed."""
         marker = self.marker
         assert marker is not None and marker.restored is not None, "the data is not loaded"
-        data = self._call_serialize()
-        if len(data) > saved_copy.DATA_BYTES:
-            limit = f"{saved_copy.DATA_BYTES // limits.MIB} MiB"
-            raise HookFailed(f"serialize returned {len(data)} bytes, but the limit is {limit}")
+        self._check_not_closed()
+        data = self._adapter.serialize(marker.restored)
         keys = saved_copy.list_chunk_keys(data)
         return Head(keys, marker.restored, marker.has_survivor_data, self._runtime.clock_ms()), data
 
-    def save(self) -> None:
-        """Store the member's data as the cluster's copy.
+    def save(self) -> bool:
+        """Store the member's data as the cluster's copy, and return whether that has changed.
 
         Raises:
             Overtaken: A restore has replaced the state, or the node has closed.
@@ -198,25 +226,20 @@ class MemberData:
             if self._runtime.machine.epoch != epoch or not self.gather_facts().is_loaded:
                 raise Overtaken(saved_copy.OVERTAKEN)
 
+        version = self._adapter.read_version()
         try:
             head, data = self.serialize()
-        except HookFailed:
-            self.mark_outdated()
+        except HookFailed as error:
+            if not self.is_yet_to_be_created(error):
+                self.mark_outdated()
             raise
-        self._writer.write(head, data, check_not_overtaken)
+        stored = self._writer.write(head, data, check_not_overtaken)
+        self._last_save = version, stored
+        return stored is head
 
-    def _call_serialize(self) -> bytes:
-        data = self._call_hook("serialize", self._hooks._serialize)
-        if not isinstance(data, bytes | bytearray | memoryview):
-            raise HookFailed(f"serialize returned {type(data).__name__}, not bytes")
-        return bytes(data)
-
-    def _call_hook(self, hook: str, function: Callable[[], object]) -> object:
-        self._check_not_closed()
-        try:
-            return self._calls.run(self.name, hook, function)
-        except BaseException as error:
-            raise HookFailed(f"{hook} failed: {describe_error(error)}") from error
+    def is_yet_to_be_created(self, error: Exception) -> bool:
+        """Check whether a save has failed only because the cluster has never had any data."""
+        return isinstance(error, NotCreated) and self._writer.read_head() is None
 
     def _check_not_closed(self) -> None:
         if self.is_closed:

@@ -12,39 +12,41 @@ from typing import Final
 
 from ...base.files import create_directory, wrap_os_errors, write_atomic
 from ...raft.datadir.data_marker import HOOKS_DIRECTORY
+from .data_adapter import PresentData
 
 _KEPT_FILES: Final = 3
 # A sequence number and the start of the digest. A killed write leaves the suffix behind.
 _FILE_NAME: Final = re.compile(r"(\d{6,})-([0-9a-f]{16})(\.partial)?")
 
 
-def keep_replaced_data(data_dir: Path, name: str, data: bytes) -> Path:
-    """Write `data` to a new private file, delete all but the newest files, and return its path."""
+def keep_replaced_data(data_dir: Path, name: str, present: PresentData) -> Path:
+    """Write the data to a new private file, delete all but the newest, and return its path."""
     directory = _create_directory(data_dir, name)
-    digest = _compute_digest(data)
+    digest = _compute_digest(present)
     with wrap_os_errors(directory):
         matches = (_FILE_NAME.fullmatch(file.name) for file in directory.iterdir())
         older = sorted(filter(None, matches), key=lambda match: int(match[1]), reverse=True)
         number = int(older[0][1]) + 1 if older else 1
         path = directory / f"{number:06d}-{digest}"
-        write_atomic(path, data)
+        _write(path, present)
         distinct = [match for match in older if match[2] != digest and not match[3]]
         for match in older:
             if match not in distinct[: _KEPT_FILES - 1]:
+                (directory / f"{match[0]}-wal").unlink(missing_ok=True)
                 (directory / match[0]).unlink()
     return path
 
 
-def keep_data_before_retry(data_dir: Path, name: str, data: bytes) -> Path:
-    """Keep `data` before a new process repeats a load, and return the path of its file.
+def keep_data_before_retry(data_dir: Path, name: str, present: PresentData) -> Path:
+    """Keep the data before a load is repeated, and return the path of its file.
 
     The failed attempt may have left a mixture, which must not displace the numbered files.
     """
     directory = _create_directory(data_dir, name)
     with wrap_os_errors(directory):
-        if equal := next(directory.glob(f"*-{_compute_digest(data)}"), None):
+        if equal := next(directory.glob(f"*-{_compute_digest(present)}"), None):
             return equal
-    write_atomic(directory / "retry", data)
+        _write(directory / "retry", present)
     return directory / "retry"
 
 
@@ -54,5 +56,16 @@ def _create_directory(data_dir: Path, name: str) -> Path:
     return directory
 
 
-def _compute_digest(data: bytes) -> str:
-    return hashlib.sha256(data).hexdigest()[:16]
+def _write(path: Path, present: PresentData) -> None:
+    wal = path.with_name(f"{path.name}-wal")  # SQLite looks for it under this name.
+    if present.wal:
+        write_atomic(wal, present.wal)
+    else:
+        wal.unlink(missing_ok=True)
+    write_atomic(path, present.data)
+
+
+def _compute_digest(present: PresentData) -> str:
+    digest = hashlib.sha256(present.data)
+    digest.update(present.wal)
+    return digest.hexdigest()[:16]

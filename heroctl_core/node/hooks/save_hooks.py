@@ -3,18 +3,19 @@
 `before_save` usually writes the service's data into rows. It is skipped before `open` has returned,
 because the program is not ready, and before `after_restore` has finished, because it would write
 the old data over the restored rows. It is also skipped once `close` has waited for the user's
-tasks, because the node may refuse writes, and the program may have closed what the hook uses.
-The failure of a call that had already begun is then ignored. With `recover`, `open` waits for the
-first snapshot, which is therefore taken without the hook. A skipped hook leaves the rows as they
-are, and a manual save warns.
+tasks, because the node may refuse writes. A sole node makes one last call before that; see
+`closing_save.py`. With `recover`, `open` waits for the first snapshot, which is therefore taken
+without the hook. A skipped hook leaves the rows as they are, and a manual save raises PartialCopy.
 """
 
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
 from ...base.callbacks import is_process_exit, log_callback_error
 from ...base.logged_errors import redact_exception
@@ -25,6 +26,8 @@ from ...state.extensions import Extension, _do_nothing
 from .calls import HookCalls, describe_error
 from .waits import NOT_OPENED, SETTLE_S, Opening, wait_until
 
+_RESTORE_PENDING: Final = "after_restore has not succeeded yet"
+
 log = logging.getLogger("heroctl.backup")
 
 
@@ -33,6 +36,8 @@ class ExtensionSaveHooks:
 
     Attributes:
         is_stopping: Whether `close` has waited for the user's tasks. The runner sets it.
+        extensions: The extensions that have a `before_save`.
+        saved_at_close: The names of those whose last call has returned.
     """
 
     def __init__(
@@ -45,8 +50,12 @@ class ExtensionSaveHooks:
         do_writes_need_snapshot: Callable[[], bool],
     ) -> None:
         self.is_stopping = False
+        self.extensions = [item for item in extensions if item.before_save is not _do_nothing]
+        self.saved_at_close: set[str] = set()
+        # A snapshot's call must not write older data after the last call.
+        self._locks = {item.name: threading.RLock() for item in self.extensions}
         self._replicator = replicator
-        self._extensions = extensions
+        self._all_extensions = extensions
         self._calls = calls
         self._opening = opening
         self._is_restore_pending = is_restore_pending
@@ -54,12 +63,27 @@ class ExtensionSaveHooks:
 
     def call_before_save(self) -> dict[str, str]:
         """Call each `before_save` that may run, and return why the others were skipped, by name."""
-        extensions = [item for item in self._extensions if item.before_save is not _do_nothing]
+        extensions = self.extensions
         if extensions and not (self.is_stopping or self._opening.wait()):
             return {extension.name: NOT_OPENED for extension in extensions}
         self._wait_for_restore_hooks(extensions)
         causes = {extension.name: self._try_before_save(extension) for extension in extensions}
         return {name: cause for name, cause in causes.items() if cause}
+
+    def call_at_close(self, extension: Extension) -> str | None:
+        """Call one `before_save` for the last time, and return why that has failed, or None."""
+        self._opening.wait()
+        self._wait_for_restore_hooks([extension])
+        if self._is_restore_pending(extension.name):
+            return _RESTORE_PENDING
+        try:
+            with self._locks[extension.name]:
+                self._calls.run(extension.name, "before_save", extension.before_save)
+                self.saved_at_close.add(extension.name)
+        except BaseException as error:  # noqa: BLE001 - `close` raises when it has finished
+            log_callback_error(log, f"the before_save hook of extension {extension.name}", error)
+            return f"before_save failed: {describe_error(error)}"
+        return None
 
     def _wait_for_restore_hooks(self, extensions: Sequence[Extension]) -> None:
         names = [item.name for item in extensions if item.after_restore is not _do_nothing]
@@ -74,12 +98,16 @@ class ExtensionSaveHooks:
 
     def _try_before_save(self, extension: Extension) -> str | None:
         """Call one hook, or return why the snapshot goes without it."""
+        if extension.name in self.saved_at_close:
+            return None
         if self.is_stopping:
             return _warn_about_earlier_rows(extension, "before_save is not called")
         if self._is_restore_pending(extension.name):
-            return "after_restore has not succeeded yet"
+            return _RESTORE_PENDING
         try:
-            self._calls.run(extension.name, "before_save", extension.before_save)
+            with self._locks[extension.name]:
+                if extension.name not in self.saved_at_close:
+                    self._calls.run(extension.name, "before_save", extension.before_save)
         except BaseException as error:
             if self.is_stopping and not is_process_exit(error):
                 outcome = f"before_save failed: {describe_error(error)}"
@@ -99,7 +127,7 @@ class ExtensionSaveHooks:
 
     def call_after_save(self, revision: int) -> None:
         """Call each `after_save`, and log its exception."""
-        for extension in self._extensions:
+        for extension in self._all_extensions:
             try:
                 hook = partial(extension.after_save, revision)
                 self._calls.run(extension.name, "after_save", hook)

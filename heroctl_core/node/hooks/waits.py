@@ -6,10 +6,12 @@ import math
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 from ...base.cancellation import raise_if_cancelled
 from ...base.deadlines import limit_wait
+from ...base.formatting import shell_quote
 
 SETTLE_S: Final = 5.0  # A save waits this long for `open`, and again for `after_restore`.
 NOT_OPENED: Final = "open has not returned yet"
@@ -29,6 +31,14 @@ def wait_until(condition: Callable[[], object], timeout_s: float) -> bool:
         raise_if_cancelled()
         time.sleep(_POLL_S)
     return True
+
+
+def describe_wait_for_quorum(name: str, data_dir: Path) -> str:
+    """Say why `open` or `connect` has not returned."""
+    return (
+        f"waiting for a quorum, without which extension {name} cannot load its data; to see why: "
+        f"HEROCTL_DATA_DIR={shell_quote(data_dir.absolute())} heroctl status"
+    )
 
 
 class Opening:

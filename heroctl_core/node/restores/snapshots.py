@@ -26,6 +26,7 @@ from ...catalogue.values import (
 )
 from ...config.model import Config
 from ...crypto.keys import load_key_file
+from ...responses.missing_data import check_no_data_missing
 from ...values.backups import Snapshot
 from ..opening import MemberArguments, resolve_config
 from .lifecycle import DryRunResult, Lifecycle
@@ -74,11 +75,14 @@ class Snapshots(Service):
             NoKey: The node has no cluster key.
             FileFault: `target` cannot be written, or it exists and `overwrite` is not set.
             NotApplied: The `before_save` hook of an extension failed.
+            PartialCopy: The archive is written, but without the current data of a hook.
         """
         check_binary_file("target", target)
         if isinstance(target, str | Path):
             target = expand_own_home(target)
-        return self._saving.save(target, encrypted=encrypted, overwrite=overwrite, actor=actor)
+        saved = self._saving.save(target, encrypted=encrypted, overwrite=overwrite, actor=actor)
+        check_no_data_missing(saved._missing_data, saved.warning)
+        return saved
 
     def restore(
         self,
@@ -123,6 +127,8 @@ class Snapshots(Service):
             Denied: The caller does not have permission.
             NotApplied: The restore failed and nothing was changed.
             OutcomeUnknown: It is not known whether the restore was committed.
+            PartialCopy: The rows are restored, but this member has not loaded the data of a
+                `SnapshotHooks`. It keeps trying.
         """
         from ...recovery.facts import RestoreOptions
 

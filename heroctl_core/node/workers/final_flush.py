@@ -85,9 +85,11 @@ def _try_flush(client: Client, until_s: float) -> str | None:
         if status.mode == Mode.READ_ONLY:
             # A node that has just lost its quorum uploads during the retries.
             return "its node is read-only, so it cannot confirm its last upload"
-        behind = limit_client().continuous_backup.flush().behind
+        position = limit_client().continuous_backup.flush()
     except UsageError:  # Continuous backup is off, which only the node knows for certain.
         return None
     except HeroctlError as error:
         return error.message
-    return f"changes are missing at {', '.join(behind)}" if behind else None
+    if position.behind:
+        return f"changes are missing at {', '.join(position.behind)}"
+    return position._warning

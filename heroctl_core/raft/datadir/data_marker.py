@@ -47,7 +47,7 @@ def read_data_marker(data_dir: Path, name: str) -> DataMarker | None:
 
     An empty or damaged file causes a load, which first keeps the data that is on disk.
     """
-    file = _get_path(data_dir, name)
+    file = get_marker_path(data_dir, name)
     with wrap_os_errors(file):
         if not file.exists():
             return None
@@ -61,7 +61,7 @@ def read_data_marker(data_dir: Path, name: str) -> DataMarker | None:
 def write_data_marker(data_dir: Path, name: str, marker: DataMarker) -> None:
     """Store an extension's marker durably."""
     create_directory(data_dir / HOOKS_DIRECTORY)
-    write_json(_get_path(data_dir, name), asdict(marker))
+    write_json(get_marker_path(data_dir, name), asdict(marker))
 
 
 def list_markers_of_stopped_node(data_dir: Path) -> dict[str, DataMarker | None]:
@@ -73,5 +73,6 @@ def list_markers_of_stopped_node(data_dir: Path) -> dict[str, DataMarker | None]
     return {name: marker and marker.restart() for name, marker in markers.items()}
 
 
-def _get_path(data_dir: Path, name: str) -> Path:
+def get_marker_path(data_dir: Path, name: str) -> Path:
+    """Return the path of an extension's marker."""
     return data_dir / HOOKS_DIRECTORY / f"{_PREFIX}{name}"

@@ -13,6 +13,7 @@ from ...errors import CommandRejected
 from ...kinds import EXTRA_SECTIONS
 from ...state.extensions import is_extension
 from ..facts import METRICS, Loss
+from .content import is_loss_of_saved_copy
 from .plan import RestorePlan
 
 _REPLAN_HINT: Final = "the restore has changed nothing: run it again and review the new plan"
@@ -36,10 +37,11 @@ def check_plan_unchanged(confirmed: RestorePlan, plan: RestorePlan) -> None:
 def check_losses_unchanged(confirmed: RestorePlan, losses: Sequence[Loss]) -> None:
     """Raise CommandRejected if `losses` differ from those of the confirmed plan.
 
-    Metrics are ignored, because they change every minute.
+    Metrics and the copy of a `SnapshotHooks` are ignored, because they change every minute. The
+    plan already says that the restore replaces the service's present data.
     """
-    before = _map_losses_by_kind_without_metrics(confirmed.losses)
-    now = _map_losses_by_kind_without_metrics(losses)
+    before = _map_compared_losses_by_kind(confirmed.losses)
+    now = _map_compared_losses_by_kind(losses)
     kinds = sorted(before.keys() | now.keys(), key=lambda kind: (is_extension(kind), kind))
     changed = [
         EXTRA_SECTIONS[kind].plural if kind in EXTRA_SECTIONS else kind
@@ -54,8 +56,9 @@ def check_losses_unchanged(confirmed: RestorePlan, losses: Sequence[Loss]) -> No
         )
 
 
-def _map_losses_by_kind_without_metrics(losses: Sequence[Loss]) -> dict[str, Loss]:
-    return {loss.kind: loss for loss in losses if loss.kind != METRICS}
+def _map_compared_losses_by_kind(losses: Sequence[Loss]) -> dict[str, Loss]:
+    compared = (loss for loss in losses if loss.kind != METRICS and not is_loss_of_saved_copy(loss))
+    return {loss.kind: loss for loss in compared}
 
 
 def _build_plan_comparison_key(plan: RestorePlan) -> object:

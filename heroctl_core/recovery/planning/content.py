@@ -289,6 +289,12 @@ def compute_restore_data_loss(
     return tuple(loss for loss in candidates if loss.dropped or loss.changed or loss.returned)
 
 
+def is_loss_of_saved_copy(loss: Loss) -> bool:
+    """Check whether a loss is only that of the copy of a `SnapshotHooks`."""
+    is_single = loss.dropped + loss.changed + loss.returned == 1
+    return is_application_table(loss.kind) and is_single and (_SAVED_COPY,) in loss.names.values()
+
+
 def _is_kind_archived_verbatim(kind: str) -> bool:
     """Return whether a restore takes the rows of `kind` unchanged from the archive."""
     return kind not in ("keyring", SHARED_CONFIG, *NOT_ARCHIVED) and not kind.startswith(STAGED)
@@ -337,7 +343,7 @@ def _find_differing_rows(
     if old_head is None:
         yield "returned", _SAVED_COPY, b""
     elif new_head is None or old_head.chunks != new_head.chunks:
-        yield "changed" if new_head else "dropped", _SAVED_COPY, pack(list(old_head.chunks))
+        yield "changed" if new_head else "dropped", _SAVED_COPY, b""
 
 
 def _find_differing_table_rows(

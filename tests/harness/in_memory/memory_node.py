@@ -154,7 +154,7 @@ class MemoryNode(CatalogueParts):
         super().__init__(catalogue)
         self._keyring = KeyringSource(self.replicator, catalogue.writer, lambda: [KEY])
         self.rotation = Rotation(self.replicator, catalogue.writer, catalogue.reader, self._keyring)
-        self.snapshot = SnapshotSaver(
+        self.snapshot = self._snapshot_saver = SnapshotSaver(
             self.replicator,
             catalogue.writer,
             self._keyring.get_from_view,

@@ -1,0 +1,152 @@
+"""Keep a member from saving another SQLite file in place of the one that it has lost.
+
+The member writes a random application id into the file's header, and records it. The id survives
+migrations and `VACUUM INTO`. A recreated file has none, and one from an image has another
+machine's. A marker table would not survive Alembic, which drops the tables that it does not know.
+A service that has its own id keeps it, and the member records that one.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar, cast
+
+from ....errors import FileFault, NodeFault
+from ..calls import HookCalls
+from ..data_adapter import HookFailed, NotCreated, PresentData
+from ..file_record import FileRecord, RecordedFile
+from .file import FileDamaged, FileMissing, SqliteFile, get_id, is_service_id
+
+if TYPE_CHECKING:
+    import sqlite3
+
+T = TypeVar("T")
+
+log = logging.getLogger("heroctl.extensions")
+
+
+class SqliteAdapter:
+    """The `DataAdapter` of `SnapshotHooks.sqlite`."""
+
+    is_load_atomic = True
+
+    def __init__(
+        self, name: str, file: SqliteFile, record: FileRecord, calls: HookCalls, spool: Path
+    ) -> None:
+        self._name = name
+        self._file = file
+        self._record = record
+        self._calls = calls
+        self._spool = spool
+        # The file that last had the recorded id. Its idle connection keeps the inode from being
+        # reused for another file.
+        self._inode: tuple[int, int] | None = None
+        self._connection: sqlite3.Connection | None = None
+
+    def check_at_start(self, restored: int | None, **_: bool) -> bool:
+        if (recorded_id := self._read_recorded_id(restored)) is None:
+            if not self._record.is_emptied and self._file.is_known_empty():
+                return True  # If there is no copy, the member keeps the file.
+            if restored is not None:
+                self._adopt(restored)
+            return False
+        try:
+            if self._file.read_id() == recorded_id:
+                self._remember_inode()
+                return False
+        except HookFailed as error:
+            if not isinstance(error, FileMissing):
+                return False  # Every save checks a damaged or locked file again.
+        if not self._file.is_known_empty():  # Its rows may be the owner's own dump.
+            raise NodeFault(self._describe_other_file(), hint=self._record.choices)
+        log.warning("extension %s has lost %s, so it loads the copy", self._name, self._file.path)
+        return True
+
+    def read_version(self) -> object:
+        return self._file.read_version()
+
+    def serialize(self, restored: int) -> bytearray:
+        try:
+            return self._run("the save", lambda: self._read_own_file(restored))
+        except FileMissing as error:
+            if self._read_recorded_id(restored) is None:
+                raise NotCreated(str(error)) from None
+            raise HookFailed(f"{error}; put it back, or restart to load the saved copy") from None
+        except FileDamaged as error:
+            raise HookFailed(f"{error}; {self._record.load_advice}") from None
+
+    def _read_own_file(self, restored: int) -> bytearray:
+        if (recorded_id := self._read_recorded_id(restored)) is None:
+            recorded_id = self._adopt(restored)
+        data = self._file.read(self._spool)
+        # The id comes from these bytes, because the file can be replaced at any time.
+        if recorded_id not in (None, file_id := get_id(data)):
+            is_set_in_place = is_service_id(file_id) and self._file.read_inode() == self._inode
+            if not is_set_in_place:
+                raise HookFailed(f"{self._describe_other_file()}; {self._record.choices}")
+            self._record.write(RecordedFile(file_id, restored))
+        self._remember_inode()
+        return data
+
+    def read_present(self) -> PresentData | None:
+        def read() -> PresentData | None:
+            return None if self._file.is_known_empty() else self._file.read_unchecked(self._spool)
+
+        return self._run("the load", read)
+
+    def deserialize(self, data: bytes, restored: int) -> None:
+        # The member keeps its id, so that it still recognizes the files that its loads replaced.
+        if not is_service_id(file_id := get_id(data)):
+            recorded = self._record.read() or RecordedFile(0, 0)
+            is_reusable = recorded.file_id and not is_service_id(recorded.file_id)
+            file_id = recorded.file_id if is_reusable else self._file.new_id
+        self._run("the load", lambda: self._file.write(data, file_id, self._spool))
+        self._record.write(RecordedFile(file_id, restored))
+        self._remember_inode()
+
+    def keep(self, previous: int | None, restored: int) -> None:
+        if (recorded_id := self._read_recorded_id(previous)) is None:
+            self._record.delete()
+            self._adopt(restored)
+        else:
+            self._record.write(RecordedFile(recorded_id, restored))
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+        self._connection = self._inode = None
+
+    def _read_recorded_id(self, restored: int | None) -> int | None:
+        # A record of an earlier restore is void: 0.12.0 or other hooks have loaded a copy since.
+        recorded = self._record.read()
+        return (recorded.file_id or None) if recorded and recorded.restored == restored else None
+
+    def _adopt(self, restored: int) -> int | None:
+        """Make the present file the member's own, and return its id.
+
+        Return None if the file is missing, locked or has no schema. Each save then tries again.
+        """
+        with suppress(HookFailed, FileFault):
+            if not is_service_id(file_id := self._file.read_id()):
+                # An id that is already there may be that of a developer's machine.
+                file_id = self._file.new_id
+                if not self._file.write_id(file_id):
+                    return None
+            self._record.write(RecordedFile(file_id, restored))
+            self._remember_inode()
+            return file_id
+        return None
+
+    def _remember_inode(self) -> None:
+        if (inode := self._file.read_inode()) != self._inode:
+            self.close()
+            self._connection, self._inode = self._file.connect(), inode
+
+    def _describe_other_file(self) -> str:
+        return f"{self._file.path} is not the file that extension {self._name} had before"
+
+    def _run(self, step: str, function: Callable[[], T]) -> T:
+        return cast("T", self._calls.run(self._name, f"{step} of {self._file.path}", function))
