@@ -1,4 +1,4 @@
-"""The SQLite service of the page on snapshot hooks, whose hooks a test can delay or break."""
+"""A SQLite service with the functions of 0.12.0's manual, which a test can delay or break."""
 
 from __future__ import annotations
 
@@ -30,8 +30,11 @@ class Shop:
     @cached_property
     def hooks(self) -> heroctl_core.SnapshotHooks:
         """The extension to pass to `open`. The rest of the class also runs with release 0.11.0."""
+        flags = {"on_disk": True}
+        if hasattr(heroctl_core.SnapshotHooks, "sqlite"):  # Release 0.12.0 has neither.
+            flags["same_on_every_member"] = True
         return heroctl_core.SnapshotHooks(
-            "shop", serialize=self.serialize, deserialize=self.deserialize, on_disk=True
+            "shop", serialize=self.serialize, deserialize=self.deserialize, **flags
         )
 
     def _connect(self) -> sqlite3.Connection:
