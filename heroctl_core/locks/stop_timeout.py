@@ -8,7 +8,7 @@ from typing import Final
 _MINIMUM_S: Final = 45.0
 _AFTER_GRACE_S: Final = 25.0
 _AFTER_TTL_S: Final = 10.0
-HOOKS_STOP_S: Final = 25.0  # `SnapshotHooks` add this to the timeout.
+HOOKS_STOP_S: Final = 25.0  # `SnapshotHooks` and `before_save` add this to the timeout.
 
 
 def compute_stop_timeout_s(graces_s: Iterable[float], ttls_s: Iterable[float]) -> float:
