@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import Client, ControlPlane, restore
+from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S
 from tests.harness.worker_nodes import stop_node
@@ -76,3 +77,45 @@ def test_connect_waits_for_the_load(tmp_path):
         assert done.stdout == "last\n", done.stderr
     finally:
         stop_node(state)
+
+
+def test_closing_worker_fails_if_the_data_is_not_saved(tmp_path):
+    code = (
+        "heroctl_core.node.workers.final_flush.FLUSH_LIMIT_S = 3\n"
+        "FILE.write_text('last'); cp.backups.flush(); FILE.unlink()"
+    )
+    try:
+        done = run_worker(code, f"backup='backups', wait_s={DEADLINE_S}")
+        assert done.returncode == 1 and "this client has closed, but" in done.stderr
+        stop_node(tmp_path / "state")
+        done = run_worker("", f"backup='backups', wait_s={DEADLINE_S}")
+        assert "NodeFault: extension notes may have lost its data" in done.stderr
+    finally:
+        stop_node(tmp_path / "state")
+
+
+def test_connect_refuses_undeclared_hooks_before_it_starts_a_member():
+    peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
+    done = run_worker("", f"listen={peers[0]!r}, peers={peers}")
+    assert "UsageError: the cluster keeps one copy" in done.stderr and not Path("state").exists()
+
+
+def test_connect_waits_for_the_quorum_that_its_load_needs(tmp_path):
+    peers = [f"127.0.0.1:{port}" for port in find_free_ports(2)]
+    Path("notes.py").write_text(NOTES.replace("on_disk=", "same_on_every_member=True, on_disk="))
+    program = (
+        "import heroctl_core; from notes import FILE\n"
+        f"cp = heroctl_core.connect(data_dir='state', key_file='key', listen={peers[0]!r}, "
+        f"peers={peers}, extensions=['notes:HOOKS'], wait_s=2)\n"
+        "print(cp.restored_revision()); FILE.touch()"
+    )
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen([sys.executable, "-c", program], env=environment, **pipes) as worker:
+        try:
+            assert any("waiting for a quorum" in line for line in worker.stderr)
+            with ControlPlane.open(data_dir="peer", key_file="key", listen=peers[1], peers=peers):
+                assert worker.stdout.readline() == "0\n"
+        finally:
+            worker.kill()
+            stop_node(tmp_path / "state")

@@ -10,11 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import ControlPlane, restore
+from heroctl_core import ControlPlane, SnapshotHooks, UsageError, restore
 from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core.errors import PartialCopy
+from heroctl_core.testing import LocalCluster
 from tests.harness.forked import run_command
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.shop import Shop, list_alerts
+from tests.harness.shop import Shop, fail, list_alerts
 
 
 class Members:
@@ -132,3 +134,55 @@ def test_emergency_snapshot_does_not_become_a_backup(members):
     assert "there is no quorum" in done.stdout + done.stderr and Path("emergency.tar.gz").exists()
     assert set(Path("n0/backups").glob("*.tar.gz*")) == before
     assert "backup_failed" not in [alert.name for alert in list_alerts(survivor)]
+
+
+def test_member_with_peers_must_declare_that_its_data_is_equal(members):
+    hooks = SnapshotHooks.sqlite("shop", "0.db")
+    with pytest.raises(UsageError, match="keeps one copy of extension shop") as raised:
+        ControlPlane.open(**members.describe(0), extensions=[hooks], wait_s=0)
+    assert "same_on_every_member=True" in raised.value.hint
+    members.form()
+    members.nodes[0].close()
+    without_peers = members.describe(0) | {"peers": None}  # Its log still names them.
+    with pytest.raises(UsageError, match="keeps one copy"):
+        ControlPlane.open(**without_peers, extensions=[hooks], wait_s=0)
+
+
+def test_follower_learns_that_the_leaders_hook_has_failed(members):
+    members.form(backup="backups")
+    for shop in members.shops:
+        shop.before["serialize"] = fail
+    follower = next(node for node in members.nodes.values() if node.status().raft.role != "leader")
+    with pytest.raises(PartialCopy, match="extension shop, because serialize failed"):
+        follower.backups.run()
+
+
+def test_open_waits_for_the_quorum_that_its_load_needs(members, caplog):
+    members.form()
+    members.lose_quorum().close()
+    Path("n0/hooks/data-shop").write_bytes(b"")
+    members.shops[0] = Shop("new.db")
+    members.open(1, wait_s=0.01).close()  # A member that has its data does not wait.
+
+    def open_and_read():
+        members.open(0, wait_s=1)
+        return members.shops[0].orders
+
+    with ThreadPoolExecutor() as pool:
+        opening = pool.submit(open_and_read)
+        wait(lambda: "waiting for a quorum" in caplog.text or opening.done())
+        members.open(1)
+        assert opening.result().startswith("own-")
+
+
+def test_nodes_of_a_test_cluster_share_one_file(tmp_path):
+    shop = Shop("shop.db")
+    shop.add("a")
+    hooks = SnapshotHooks.sqlite("shop", "shop.db", same_on_every_member=True)
+    with LocalCluster(tmp_path / "cluster", extensions=[hooks]) as cluster:
+        for node in cluster.nodes:
+            node.snapshot.save("a.tar.gz", overwrite=True)
+        shop.add("b")
+        cluster.nodes[0].snapshot.restore("a.tar.gz", confirm_cluster=node.config.cluster.name)
+        wait(lambda: all(node.status().is_ready for node in cluster.nodes))
+        assert shop.orders == "a"

@@ -6,6 +6,7 @@ import io
 import json
 import logging
 import os
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,42 +14,25 @@ from unittest.mock import Mock
 
 import pytest
 
-from heroctl_core import ControlPlane, Extension, NodeFault, SnapshotHooks, restore
+from heroctl_core import Client, ControlPlane, Extension, NodeFault, SnapshotHooks, restore
 from heroctl_core.backup.runs.save import SnapshotSaver
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import PartialCopy
-from heroctl_core.node.hooks import calls, service_data
+from heroctl_core.node.hooks import calls, data_thread, extension_hooks, service_data
 from heroctl_core.node.restores import lifecycle
 from heroctl_core.state import saved_copy
-from tests.harness.forked import run_command
+from tests.harness.hook_node import (
+    CONFIRM,
+    follow,
+    heroctl,
+    list_logged,
+    open_node,
+    read_orders,
+    save_partly,
+)
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.shop import Shop, fail, list_alerts
-
-CONFIRM = ("--yes", "--confirm-cluster", "heroctl")
-
-
-def open_node(hooks, data_dir="state", **options):
-    return ControlPlane.open(data_dir=data_dir, key_file="key", extensions=[hooks], **options)
-
-
-def heroctl(*words, code=0):
-    done = run_command(*words, env=os.environ | {"HEROCTL_DATA_DIR": "state"})
-    assert done.returncode == code, done.stderr
-    return " ".join((done.stdout + done.stderr).split())
-
-
-def read_orders(archive):
-    """Return what a new machine has when `open` returns."""
-    name = os.urandom(8).hex()
-    restore(archive, data_dir=name, key_file="key", confirm_cluster="heroctl")
-    shop = Shop(f"{name}.db")
-    with open_node(shop.hooks, name):
-        return shop.orders
-
-
-def list_logged(caplog, level):
-    return [record.getMessage() for record in caplog.records if record.levelno == level]
 
 
 def test_online_restore_loads_the_copy_and_its_safety_copy_undoes_that():
@@ -158,9 +142,17 @@ def test_flush_saves_the_data_but_the_flush_before_a_restore_does_not():
         assert "the backup is missing the current data" in heroctl("backup", "flush", code=10)
         with pytest.raises(PartialCopy, match="the backup is missing the current data"):
             cp.backups.flush()
-        assert "this snapshot is missing the current data" in heroctl("backup", "run")
+        assert "this snapshot is missing the current data" in heroctl("backup", "run", code=10)
+        for options in (["a.tar.gz"], ["b.tar.gz", "--upload"]):
+            said = heroctl("snapshot", "save", *options, code=10)
+            assert "snapshot saved" in said and said.count("database is locked") == 1
+        assert "database is locked" in cp.backups.runs()[0].missing_data
+        assert "warning: this snapshot is missing" in heroctl(
+            "snapshot", "diff", "a.tar.gz", "live", "--key-file", "key"
+        )
         heroctl(*point, *CONFIRM)
         assert shop.orders == "a"
+        shop.before.clear()
 
 
 @pytest.mark.parametrize("spare_bytes", [-1000, 2000])
@@ -171,9 +163,10 @@ def test_save_that_does_not_fit_leaves_room_for_other_writes(spare_bytes):
     with open_node(hooks, max_state_bytes=limit_bytes) as cp:
         cp.snapshot.save(io.BytesIO())
         data[:] = os.urandom(limit_bytes - cp._runtime.machine.size_bytes - spare_bytes)
-        assert "would exceed the state's limit" in cp.snapshot.save(io.BytesIO()).warning
+        assert "would exceed the state's limit" in save_partly(cp)
         cp.settings.put("still", "writable")
         assert [row.row for row in cp.extensions["blob"].list("chunk/")] == [b"old"]
+        data[:] = b"old"
 
 
 def test_staging_cluster_passes_a_snapshot_with_an_unfinished_save():
@@ -181,8 +174,10 @@ def test_staging_cluster_passes_a_snapshot_with_an_unfinished_save():
         "blob", serialize=lambda: os.urandom(2**24), deserialize=len, on_disk=True
     )
     with open_node(hooks, max_state_bytes=2**24) as cp:
-        cp.snapshot.save("a.tar.gz")
+        save_partly(cp, "a.tar.gz")
         assert cp.extensions["blob"].get(saved_copy.WRITER)
+        with pytest.raises(PartialCopy):
+            cp.close()
     raft, api = (f"127.0.0.1:{port}" for port in find_free_ports(2))
     key = str(Path("key").absolute())
     config = {
@@ -249,8 +244,14 @@ def test_failing_serialize_is_reported_and_does_not_stop_the_backup(serialize, c
     with open_node(hooks, backup="backups") as cp:
         assert cp.backups.run().warning is None
         functions[0] = serialize
-        for warning in (cp.backups.run().warning, cp.snapshot.save(io.BytesIO()).warning):
-            assert "extension blob" in warning and cause in warning and "private" not in warning
+        with Client(cp.address) as client:
+            for caller in (cp, client):
+                archives = len(cp.backups.archives())
+                with pytest.raises(PartialCopy) as raised:
+                    caller.backups.run()
+                assert len(cp.backups.archives()) > archives
+                for text in (str(raised.value), save_partly(caller)):
+                    assert "extension blob" in text and cause in text and "private" not in text
         (alert,) = list_alerts(cp)
         assert alert.name == "backup_failed" and cause in alert.text and cp.status().is_ready
         assert b"old" in [row.row for row in cp.extensions["blob"].list()]
@@ -269,7 +270,7 @@ def test_hanging_serialize_is_reported_and_does_not_stop_the_snapshot(monkeypatc
         shop.before["serialize"] = lambda: may_return.wait(DEADLINE_S)
         with monkeypatch.context() as patch:
             patch.setattr(calls, "HANG_S", 0.05)
-            assert "serialize has not returned" in cp.snapshot.save("a.tar.gz").warning
+            assert "serialize has not returned" in save_partly(cp, "a.tar.gz")
             assert "serialize has not returned" in list_alerts(cp)[0].text
         may_return.set()
         assert cp.snapshot.save("b.tar.gz").warning is None and not list_alerts(cp)
@@ -289,8 +290,9 @@ def test_successor_warns_if_the_save_of_a_closing_node_failed(hangs, monkeypatch
         shop.before["serialize"] = (lambda: may_return.wait(DEADLINE_S)) if hangs else fail
         if hangs:
             patch.setattr(service_data, "CLOSE_TIMEOUT_S", 0.05)
+        with pytest.raises(PartialCopy, match="has not saved the current data of extension shop"):
+            cp.close()
     may_return.set()
-    assert "closing without saving extension shop" in str(list_logged(caplog, logging.ERROR))
     shop = Shop("new.db")
     with open_node(shop.hooks, "new", **options) as cp:
         assert shop.orders == "a" and cp.settings.get("last").value == 1
@@ -310,9 +312,10 @@ def test_failing_deserialize_keeps_the_node_unready_and_the_copy_intact(monkeypa
 
         shop.before["deserialize"] = damage
         monkeypatch.setattr(lifecycle, "_SERVING_TIMEOUT_S", 0.05)
-        said = heroctl("snapshot", "restore", "a.tar.gz", "--online", "--verbose", *CONFIRM)
-        assert "extension shop has not loaded its data" in said
-        assert "database is locked" in cp.snapshot.save("b.tar.gz").warning
+        said = heroctl("snapshot", "restore", "a.tar.gz", "--online", *CONFIRM, code=10)
+        assert "the rows are restored, but extension shop has not loaded its data" in said
+        assert read_orders(re.search(r"the previous state is in (\S+)", said)[1]) == "a b"
+        assert "database is locked" in save_partly(cp, "b.tar.gz")
         assert not cp.status().is_ready and "locked" not in cp.status()._write_obstacle
     with pytest.raises(NodeFault, match="extension shop has not loaded its data"):
         open_node(shop.hooks, wait_s=0.5)
@@ -348,11 +351,11 @@ def test_serialize_that_a_restore_overtakes_is_not_stored():
         shop.add("bad")
         shop.calls.clear()
         shop.before["serialize"] = lambda: wait(cp.restored_revision)
-        saving = pool.submit(cp.snapshot.save, "late.tar.gz")
+        saving = pool.submit(save_partly, cp, "late.tar.gz")
         wait(lambda: shop.calls)
         cp._lifecycle._data = None  # This is how a restore on another member looks.
         cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
-        assert "a restore has overtaken the save" in saving.result().warning
+        assert "a restore has overtaken the save" in saving.result()
         wait(lambda: shop.orders == "good")
         assert list_alerts(cp) == []
     assert read_orders("late.tar.gz") == "good"
@@ -372,7 +375,7 @@ def test_data_that_was_captured_before_a_restore_is_not_in_a_later_archive(monke
             return captured
 
         monkeypatch.setattr(SnapshotSaver, "_save_service_data", capture_and_restore)
-        assert "a restore has overtaken the save" in cp.snapshot.save("late.tar.gz").warning
+        assert "a restore has overtaken the save" in save_partly(cp, "late.tar.gz")
     assert read_orders("late.tar.gz") == "good"
 
 
@@ -386,3 +389,47 @@ def test_only_snapshot_hooks_get_a_thread():
     with open_node(Shop("shop.db").hooks):
         assert list_threads() == ["heroctl-data-shop"]
     assert list_threads() == []
+
+
+def test_missing_data_stops_the_start_until_the_operator_chooses():
+    file = Path("notes.txt").absolute()
+    hooks = SnapshotHooks(
+        "notes", serialize=file.read_bytes, deserialize=file.write_bytes, on_disk=True
+    )
+    with open_node(hooks):
+        file.write_text("first")
+    for is_upgrade in (False, True):
+        file.unlink()
+        if is_upgrade:  # Release 0.12.0 has no such record.
+            Path("state/hooks/file-notes").unlink()
+        with pytest.raises(NodeFault, match="extension notes may have lost its data") as raised:
+            open_node(hooks)
+        follow(raised.value, "load")
+        with open_node(hooks):
+            assert file.read_text() == "first"
+    file.unlink()
+    follow(raised.value, "keep")
+    with open_node(hooks) as cp:
+        assert not file.exists()
+        file.write_text("second")
+        cp.snapshot.save("a.tar.gz")
+    file.unlink()
+    restore("a.tar.gz", data_dir="state", key_file="key", confirm_cluster="heroctl")
+    with open_node(hooks):  # The restore has already made the choice.
+        assert file.read_text() == "second"
+
+
+def test_engine_wakes_the_threads(monkeypatch):
+    monkeypatch.setattr(extension_hooks, "_IDLE_INTERVAL_S", 2 * DEADLINE_S)
+    monkeypatch.setattr(data_thread, "SAVE_EVERY_MIN_S", 2 * DEADLINE_S)
+    shop, restored = Shop("shop.db"), threading.Event()
+    extensions = [shop.hooks, Extension("cache", lambda *_: {}, after_restore=restored.set)]
+    with ControlPlane.open(data_dir="state", key_file="key", extensions=extensions) as cp:
+        shop.add("a")
+        cp.snapshot.save("a.tar.gz")
+        shop.add("b")
+        thread = cp._wiring.hooks.data._threads["shop"]
+        assert thread._compute_wait_s() > DEADLINE_S and not cp._wiring.hooks._is_busy()
+        cp._lifecycle._data = None  # This is how a restore on another member looks.
+        cp.snapshot.restore("a.tar.gz", confirm_cluster="heroctl")
+        assert restored.wait(DEADLINE_S) and wait(lambda: shop.orders == "a")

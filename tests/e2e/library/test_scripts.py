@@ -393,27 +393,56 @@ def open_extension(before_save):
     )
 
 
-def test_snapshot_of_a_closing_node_skips_before_save_and_warns(script, caplog):
-    script.run(extensions=[open_extension(hook := Mock())])
-    assert script.list_objects() and not hook.called
-    [warning] = list_warnings(caplog)
-    assert "rows of extension visits as they are; before_save is not called" in warning
+@pytest.mark.parametrize("recover", [False, True])
+def test_closing_node_calls_before_save_once_and_stores_its_rows(script, caplog, recover):
+    values = []
+    visits = open_extension(lambda: visits.bind(cp).call(values.pop()))
+    options = {"recover": recover, "keeps_disk": not recover, "extensions": [visits]}
+    for days_later in (1, 0):  # No snapshot is due in the second run.
+        with script.open(days_later, **options) as cp:
+            values.append(days_later)
+    assert script.list_objects() and list_warnings(caplog) == []
+    with script.open(0, **options) as cp:
+        assert visits.bind(cp).get("n") == 0
+        values.append(None)
 
 
-def test_before_save_that_fails_because_the_node_is_closing_fails_no_run(script, caplog):
+@pytest.mark.parametrize("hangs", [False, True])
+def test_close_stores_the_other_rows_and_raises_if_before_save_fails(script, monkeypatch, hangs):
+    may_return = threading.Event()
+
+    def write_rows():
+        if not hangs:
+            raise OSError("the database is closed")
+        may_return.wait(DEADLINE_S)
+
+    if hangs:
+        monkeypatch.setattr(runner, "CLOSE_TIMEOUT_S", 0.05)
+    cause = "has not returned within" if hangs else "failed: OSError.'the database is closed"
+    with pytest.raises(PartialCopy, match=f"extension visits, because before_save {cause}"):
+        script.run(extensions=[open_extension(write_rows)])
+    may_return.set()
+    assert script.list_objects()
+
+
+def test_last_before_save_follows_that_of_a_running_snapshot(script):
     has_begun = threading.Event()
+    values = ["old"]
 
-    def write_late():
-        has_begun.set()
-        wait(lambda: cp._wiring.hooks.save_hooks.is_stopping)
-        raise OSError("the database is closed")
+    def write_rows():
+        value = values[-1]
+        if not has_begun.is_set():
+            has_begun.set()
+            wait(lambda: cp._wiring.hooks.closing_save.unsaved)
+        visits.bind(cp).call(value)
 
-    with script.open(extensions=[open_extension(write_late)]) as cp:
+    visits = open_extension(write_rows)
+    with script.open(extensions=[visits]) as cp:
         script.is_closing = True
         assert has_begun.wait(DEADLINE_S)
-    assert script.list_objects()
-    [warning] = list_warnings(caplog)
-    assert "before_save failed" in warning and "the database is closed" in warning
+        values.append("new")
+    with script.open(0, extensions=[visits := open_extension(lambda: None)]) as cp:
+        assert visits.bind(cp).get("n") == "new"
 
 
 def test_snapshot_of_a_closing_node_has_the_data_of_snapshot_hooks(script, caplog):

@@ -100,7 +100,9 @@ def test_captured_data_changes_only_the_returned_view(table):
 
 
 @pytest.mark.parametrize(
-    "wrong", [{"serialize": b""}, {"deserialize": None}, {"on_disk": "no"}], ids=str
+    "wrong",
+    [{"serialize": b""}, {"deserialize": None}, {"on_disk": "no"}, {"same_on_every_member": 1}],
+    ids=str,
 )
 def test_invalid_argument_is_named(wrong):
     arguments = {"serialize": bytes, "deserialize": print, "on_disk": True}

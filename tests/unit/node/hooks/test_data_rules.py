@@ -9,6 +9,7 @@ from heroctl_core.node.hooks.data_rules import (
     DataStep,
     choose_initial_marker,
     choose_step,
+    is_load_certain,
 )
 from heroctl_core.raft.datadir.data_marker import DataMarker
 from heroctl_core.state.saved_copy import Head
@@ -84,3 +85,19 @@ STARTS = {
 @pytest.mark.parametrize(("stored", "on_disk", "is_empty", "marker"), STARTS.values(), ids=STARTS)
 def test_initial_marker(stored, on_disk, is_empty, marker):
     assert choose_initial_marker(stored, on_disk=on_disk, is_node_empty=is_empty) == marker
+
+
+@pytest.mark.parametrize(
+    ("marker", "head", "facts", "expected"),
+    [
+        (EMPTY, None, {}, True),
+        (OLD, OLD_COPY, {}, True),
+        (OLD, None, {}, False),
+        (OLD, OLD_COPY, {"continues": 5}, False),
+        (CURRENT, COPY, {}, False),
+        (DataMarker(12), COPY, {}, False),  # The member has not applied its last restore yet.
+        (None, COPY, {}, False),
+    ],
+)
+def test_start_checks_the_data_unless_a_load_replaces_it_anyway(marker, head, facts, expected):
+    assert is_load_certain(DataFacts(marker=marker, head=head, restored=9, **facts)) is expected

@@ -1,0 +1,1 @@
+"""Tests of heroctl_core/node/hooks/sqlite."""
