@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -21,7 +22,7 @@ from heroctl_core import (
 )
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.paths import ROOT
-from tests.harness.polling import wait
+from tests.harness.polling import DEADLINE_S, wait
 
 pytestmark = pytest.mark.process
 
@@ -44,16 +45,22 @@ def test_statefulset_example_has_the_documented_condition() -> None:
     assert read_function("examples/statefulset/app.py").endswith(condition)
 
 
-def test_check_follows_the_rows_but_not_the_data_of_snapshot_hooks(tmp_path: Path) -> None:
+def test_check_follows_the_rows_and_open_waits_for_the_data_of_snapshot_hooks(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     can_serve_reads = load_documented_check()
     generate_key_file(tmp_path / "key")
     peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
     loaded: list[bytes] = []
     stack = ExitStack()
 
-    def open_member(number: int, directory: str) -> ControlPlane:
+    def open_member(number: int, directory: str, wait_s: float = 0) -> ControlPlane:
         hooks = SnapshotHooks(
-            "shop", serialize=lambda: b"tea", deserialize=loaded.append, on_disk=False
+            "shop",
+            serialize=lambda: b"tea",
+            deserialize=loaded.append,
+            on_disk=False,
+            same_on_every_member=True,
         )
         node = ControlPlane.open(
             data_dir=tmp_path / directory,
@@ -62,7 +69,7 @@ def test_check_follows_the_rows_but_not_the_data_of_snapshot_hooks(tmp_path: Pat
             peers=peers,
             extensions=[hooks] if directory == "survivor" else [],
             socket=True,
-            wait_s=0,
+            wait_s=wait_s,
         )
         return stack.enter_context(node)
 
@@ -93,6 +100,13 @@ def test_check_follows_the_rows_but_not_the_data_of_snapshot_hooks(tmp_path: Pat
             assert client.jobs.get("web", consistency="stale").spec == {"replicas": 3}
         assert (survivor.status().is_ready, survivor.status().age_s, loaded) == (False, None, [])
 
-        open_member(2, "lost-2")
-        wait(lambda: survivor.status().is_ready)
+        survivor.close()
+        with ThreadPoolExecutor() as pool:
+            opening = pool.submit(open_member, 0, "survivor", wait_s=2)
+            try:
+                wait(lambda: opening.done() or "extension shop cannot load" in caplog.text)
+                assert not opening.done()
+            finally:
+                open_member(2, "lost-2")
+            opening.result(DEADLINE_S)
         assert loaded == [b"tea"]

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import inspect
 import re
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from dataclasses import fields
 from pathlib import Path
 
@@ -96,13 +98,30 @@ def test_extension_docstring_example_runs(tmp_path: Path) -> None:
     assert (done.stdout, done.stderr) == ("b'on'\n", "")
 
 
-def test_readme_snippet_runs_twice(tmp_path: Path) -> None:
-    code, _ = FOUND["README.md-1"]
-    for _ in range(2):
-        done = subprocess.run(
-            [sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, timeout=60
-        )
-        assert done.returncode == 0, done.stderr
+def check_output(name: str, directory: Path) -> None:
+    code, expected = FOUND[name]
+    done = subprocess.run(
+        [sys.executable, "-c", code], cwd=directory, capture_output=True, text=True, timeout=60
+    )
+    assert (done.returncode, done.stdout) == (0, expected), done.stderr
+
+
+def test_readme_snippets_run_twice_in_one_directory(tmp_path: Path) -> None:
+    for name in ["README.md-1", "README.md-2"] * 2:
+        check_output(name, tmp_path)
+
+
+@pytest.mark.parametrize("name", ["README.md-2", "docs/how-to/snapshot-hooks.md-1"])
+def test_sqlite_program_gets_its_lost_file_back(name: str, tmp_path: Path) -> None:
+    database = tmp_path / "shop.db"
+    check_output(name, tmp_path)
+    with closing(sqlite3.connect(database)) as db:
+        db.execute("create table customers (name text)")
+    check_output(name, tmp_path)
+    database.unlink()
+    check_output(name, tmp_path)
+    with closing(sqlite3.connect(database)) as db:
+        db.execute("select * from customers")
 
 
 def test_every_marked_block_is_found() -> None:
