@@ -98,6 +98,10 @@ class SnapshotHooks(Extension):
             self.name, self._serialize, self._deserialize, record if self._on_disk else None, calls
         )
 
+    def _is_known_lost(self, _record: FileRecord) -> bool:
+        """Check for lost data from a process in which the service's functions must not run."""
+        return False
+
     def __repr__(self) -> str:
         return f"<SnapshotHooks {self.name}>"
 
@@ -118,6 +122,11 @@ class _SqliteHooks(SnapshotHooks):
         from .sqlite.adapter import SqliteAdapter
 
         return SqliteAdapter(self.name, self._file, record, calls, spool)
+
+    def _is_known_lost(self, record: FileRecord) -> bool:
+        from .sqlite.adapter import is_lost
+
+        return is_lost(self._file, record)
 
 
 def _parse_database_path(name: str, path: object) -> Path:

@@ -12,6 +12,7 @@ from typing import Final
 from ...client.blocking.client import Client
 from ...errors import HeroctlError, NodeFault, NotApplied, Unreachable
 from ...raft.datadir.data_marker import read_data_marker
+from ..hooks.file_record import FileRecord
 from ..hooks.snapshot_hooks import SnapshotHooks
 from ..hooks.waits import describe_wait_for_quorum
 from .request import load_extensions
@@ -25,6 +26,14 @@ log = logging.getLogger("heroctl.workers")
 def list_data_extensions(extensions: Sequence[str]) -> list[str]:
     """Return the names of the `SnapshotHooks` among the extensions of `connect`."""
     return [item.name for item in load_extensions(extensions) if isinstance(item, SnapshotHooks)]
+
+
+def has_lost_data(data_dir: Path, extensions: Sequence[str]) -> bool:
+    """Check whether a node that starts now would find that it has lost a SQLite file."""
+    return any(
+        isinstance(item, SnapshotHooks) and item._is_known_lost(FileRecord(data_dir, item.name))
+        for item in load_extensions(extensions)
+    )
 
 
 def require_loaded_data(

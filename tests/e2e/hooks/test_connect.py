@@ -119,3 +119,26 @@ def test_connect_waits_for_the_quorum_that_its_load_needs(tmp_path):
         finally:
             worker.kill()
             stop_node(tmp_path / "state")
+
+
+def test_quick_restart_of_the_service_loads_a_lost_sqlite_file(tmp_path):
+    Path("db.py").write_text("import heroctl_core as h; HOOKS = h.SnapshotHooks.sqlite('db', 'db')")
+    program = (
+        "import heroctl_core, sqlite3; options = dict(key_file='key', backup='backups')\n"
+        "with heroctl_core.connect(data_dir='state', extensions=['db:HOOKS'], **options):\n"
+        "    db = sqlite3.connect('db')\n"
+        "    db.executescript('create table if not exists t (a); insert into t values (1)')\n"
+        "    print(*db.execute('select count(*) from t').fetchone())"
+    )
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+
+    def count_rows():
+        return int(subprocess.check_output([sys.executable, "-c", program], env=environment))
+
+    try:
+        assert [count_rows(), count_rows()] == [1, 2]
+        Path("db").unlink()
+        assert count_rows() == 3
+    finally:
+        stop_node(tmp_path / "state")
+    assert "".join(map(Path.read_text, Path("state").glob("*/*.log"))).count("has started") == 2

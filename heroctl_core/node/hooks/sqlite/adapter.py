@@ -28,6 +28,16 @@ T = TypeVar("T")
 log = logging.getLogger("heroctl.extensions")
 
 
+def is_lost(file: SqliteFile, record: FileRecord) -> bool:
+    """Check whether the file is known to be missing, or not the recorded one. This only reads."""
+    if (recorded := record.read()) is None or not recorded.file_id:
+        return False
+    try:
+        return file.read_id() != recorded.file_id
+    except HookFailed as error:  # Every save checks a damaged or locked file again.
+        return isinstance(error, FileMissing)
+
+
 class SqliteAdapter:
     """The `DataAdapter` of `SnapshotHooks.sqlite`."""
 
@@ -47,19 +57,16 @@ class SqliteAdapter:
         self._connection: sqlite3.Connection | None = None
 
     def check_at_start(self, restored: int | None, **_: bool) -> bool:
-        if (recorded_id := self._read_recorded_id(restored)) is None:
+        if self._read_recorded_id(restored) is None:
             if not self._record.is_emptied and self._file.is_known_empty():
                 return True  # If there is no copy, the member keeps the file.
             if restored is not None:
                 self._adopt(restored)
             return False
-        try:
-            if self._file.read_id() == recorded_id:
+        if not is_lost(self._file, self._record):
+            with suppress(HookFailed):
                 self._remember_inode()
-                return False
-        except HookFailed as error:
-            if not isinstance(error, FileMissing):
-                return False  # Every save checks a damaged or locked file again.
+            return False
         if not self._file.is_known_empty():  # Its rows may be the owner's own dump.
             raise NodeFault(self._describe_other_file(), hint=self._record.choices)
         log.warning("extension %s has lost %s, so it loads the copy", self._name, self._file.path)

@@ -41,7 +41,8 @@ class SlowNode:
         return SimpleNamespace(stored={"far": int(min(self.now_s, self._stalls_s))})
 
     def flush(self) -> Any:
-        return SimpleNamespace(behind=["far"] if self.now_s < self._completes_s else [])
+        behind = ["far"] if self.now_s < self._completes_s else []
+        return SimpleNamespace(behind=behind, _warning=None)
 
 
 def finish(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
