@@ -147,6 +147,17 @@ def describe_missing_data(causes: Mapping[str, str]) -> str:
     )
 
 
+def describe_failed_saves(view: View) -> str:
+    """Name the extensions that had newer data than their copy, and could not begin to store it."""
+    names = [
+        section.removeprefix(PREFIX)
+        for section, rows in view.tables.items()
+        if is_application_table(section) and rows.get(OUTDATED) == _MARK and not rows.get(WRITER)
+    ]
+    cause = "its last save has failed, and only a running node can repeat that"
+    return describe_missing_data(dict.fromkeys(names, cause))
+
+
 def end_unfinished_saves(view: View, present: View) -> View:
     """Remove the `writer` rows from a state to restore, whose saves may still be running.
 

@@ -24,6 +24,7 @@ from heroctl_core.node.restores import lifecycle
 from heroctl_core.state import saved_copy
 from tests.harness.hook_node import (
     follow,
+    heroctl,
     list_logged,
     open_node,
     read_orders,
@@ -163,6 +164,8 @@ def test_damaged_file_starts_and_its_command_loads_the_copy(shop):
         follow(save_partly(cp), "load")
         with pytest.raises(PartialCopy):
             cp.close()
+    said = heroctl("snapshot", "save", "a.tar.gz", "--key-file", "key", code=10)
+    assert "its last save has failed" in said and read_orders("a.tar.gz") == "a"
     with open_shop():
         assert shop.orders == "a"
     (kept,) = Path("state/hooks/replaced-shop").iterdir()
