@@ -12,11 +12,22 @@ import pytest
 
 from tests.harness.power.recorder import record
 from tests.harness.power.scenarios import SCENARIOS, find_violations
+from tests.harness.power.scenarios.sqlite import find_sqlite_violations
 from tests.harness.power.states import list_states
 
 pytestmark = pytest.mark.system
 
 SAMPLE = 3
+# The long test runs each scenario in both journal modes.
+SQLITE_SCENARIOS = (
+    "journal-adoption",
+    "wal-creation",
+    "wal-deploy",
+    "wal-restore",
+    "journal-start",
+    "wal-missing",
+    "journal-recreated",
+)
 # Python runs this at startup. It skips the syncs of one kind of file.
 WITHOUT_SYNCS = """
 import os, stat
@@ -29,6 +40,12 @@ os.fsync = os.fdatasync = lambda fd: stat.{is_skipped}(os.fstat(fd).st_mode) or 
 @pytest.mark.parametrize("name", [name for name in SCENARIOS if f"sudo-{name}" not in SCENARIOS])
 def test_sample_of_states(name: str) -> None:
     violations = list(find_violations(name, SAMPLE))
+    assert not violations, "\n".join(violations)
+
+
+@pytest.mark.parametrize("name", SQLITE_SCENARIOS)
+def test_sample_of_states_with_a_sqlite_file(name: str) -> None:
+    violations = list(find_sqlite_violations(name, SAMPLE))
     assert not violations, "\n".join(violations)
 
 

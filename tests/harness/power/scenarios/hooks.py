@@ -1,8 +1,8 @@
-"""Scenarios of a service whose `SnapshotHooks` save and load its own file.
+"""Scenarios of a service whose own functions save and load its file. `sqlite.py` has the built-in.
 
 In each, the program then adds the order "later" and closes, which saves again. A start must not
-undo that order. The file is a SQLite database with the manual's functions, or a plain file, which
-a power failure can leave half loaded.
+undo that order. The file is a SQLite database with the functions of 0.12.0's manual, or a plain
+file, which a power failure can leave half loaded.
 
 The power fails during a save, and during the loads after an online restore, an offline restore and
 a failed load. The service's file must be whole, an acknowledged save must be stored, and an
@@ -15,6 +15,7 @@ from __future__ import annotations
 import io
 import shutil
 import sys
+from collections.abc import Callable
 from typing import Final
 
 from heroctl_core import ControlPlane, generate_key_file, restore
@@ -30,8 +31,8 @@ from ..states import State
 from .recording import Recording
 
 _PROGRAM: Final = (sys.executable, "-m", "tests.harness.programs.power_hooks_program")
-_UNSAVED: Final = "old unsaved"  # The orders that a load replaces.
-_RETRY_FILE: Final = "retry"
+UNSAVED: Final = "old unsaved"  # The orders that a load replaces.
+RETRY_FILE: Final = "retry"
 
 
 def record_save(machine: Machine) -> Recording:
@@ -58,7 +59,7 @@ def record_online_restore(machine: Machine) -> Recording:
         with service.open() as plane:
             if plane.status().epoch == 1:
                 assert not state.output, "the restore has succeeded, but the node has the old state"
-                assert service.shop.orders == _UNSAVED, "the file has changed without a restore"
+                assert service.shop.orders == UNSAVED, "the file has changed without a restore"
                 plane.snapshot.restore(service.archive, confirm_cluster=CLUSTER)
             _check_load(service, plane, state)
 
@@ -87,7 +88,7 @@ def record_repeated_load(machine: Machine) -> Recording:
     def check(state: State) -> None:
         # This comes before the start, which may overwrite the file with a half-finished load.
         if service.shop.orders != orders:
-            retry = service.replaced / _RETRY_FILE
+            retry = service.replaced / RETRY_FILE
             assert retry.exists(), "the repeated load has not kept the data"
             assert service.parse_orders(retry.read_bytes()) == orders
         with service.open() as plane:
@@ -99,7 +100,7 @@ def record_repeated_load(machine: Machine) -> Recording:
 def _is_half_loaded(state: State) -> bool:
     """Check whether the first page of the plain file is loaded, and the second is not."""
     content = state.tree["./home/shop.db"].content
-    return content.startswith(b"new") and _UNSAVED.encode() in content
+    return content.startswith(b"new") and UNSAVED.encode() in content
 
 
 def _create_service(machine: Machine, kind: str) -> Service:
@@ -142,8 +143,8 @@ def _check_load(service: Service, plane: ControlPlane, state: State) -> None:
     _check_orders(service, plane, state, "new", needs_copy=True)
     files = (file for file in service.replaced.glob("*") if file.suffix != PARTIAL_SUFFIX)
     kept = {file.name: service.parse_orders(file.read_bytes()) for file in files}
-    kept.pop(_RETRY_FILE, None)  # It has whatever the interrupted load had left.
-    assert list(kept.values()) == [_UNSAVED], f"the kept files have {kept}"
+    kept.pop(RETRY_FILE, None)  # It has whatever the interrupted load had left.
+    assert list(kept.values()) == [UNSAVED], f"the kept files have {kept}"
 
 
 def _check_orders(
@@ -154,16 +155,16 @@ def _check_orders(
     orders = service.shop.orders
     allowed = [later] if "added" in state.output else [earlier, later]
     assert orders in allowed, f"the file has {orders!r}"
-    stored = _read_stored_orders(service, plane)
+    stored = read_stored_orders(plane, service.parse_orders)
     if needs_copy or stored is not None:
         allowed = [later] if "closed" in state.output else [earlier, orders]
         assert stored in allowed, f"the copy has {stored!r}"
     plane.snapshot.save(io.BytesIO())  # The rows of an interrupted save must not block the next.
-    stored = _read_stored_orders(service, plane)
+    stored = read_stored_orders(plane, service.parse_orders)
     assert stored == orders, f"the next save has left the copy with {stored!r}"
 
 
-def _read_stored_orders(service: Service, plane: ControlPlane) -> str | None:
+def read_stored_orders(plane: ControlPlane, parse_orders: Callable[[bytes], str]) -> str | None:
     """Return the orders in the cluster's copy, or None if it has none."""
     rows = plane._catalogue.reader.view("linearizable").tables.get("ext-shop")
     head = saved_copy.read_head(rows)
@@ -171,4 +172,4 @@ def _read_stored_orders(service: Service, plane: ControlPlane) -> str | None:
         return None
     data = saved_copy.join_chunks(rows, head)
     assert data is not None, "the copy is missing a chunk"
-    return service.parse_orders(data)
+    return parse_orders(data)
