@@ -9,8 +9,11 @@ from tests.harness.hook_faults.rounds import run_rounds
 # tests/long/test_hook_faults.py runs the other rounds, and random orders.
 ROUNDS = (
     "save_on_all_members",
-    # After a restore, a member would load even if it had not noticed that its disk is empty.
+    "save_periodically",
+    # After a restore, a member would load even if it had not noticed that its data is lost.
     "empty_disk_during_save chunk",
+    "lose_file_while_down",
+    "lose_file_while_running",
     "restore_during_save serialize",
     "restore_during_save commit",
     "kill_during_save chunk",

@@ -9,9 +9,8 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Final
 
-from .history import EventKind, HookEvent, compute_digest
+from .history import NO_DATA, EventKind, HookEvent
 
-_NO_DATA: Final = compute_digest(b"")
 _FIRST_EPOCH: Final = 1
 
 
@@ -24,7 +23,7 @@ class HookChecker:
         self._last_serialized: dict[str, str] = {}  # By member. Its save may still be running.
         self._loadable: set[str] = set()  # The data that can have been the copy since it settled.
         self._epoch = _FIRST_EPOCH
-        self._valid: dict[int, set[str]] = defaultdict(set, {_FIRST_EPOCH: {_NO_DATA}})
+        self._valid: dict[int, set[str]] = defaultdict(set, {_FIRST_EPOCH: {NO_DATA}})
         self._next_copy: str | None = None
         self._next_survivor_data: str | None = None
         # The epoch and digest of each copy that a member may have until the survivor has saved.
@@ -65,7 +64,7 @@ class HookChecker:
                 self._next_survivor_data = event.digest
             case EventKind.SETTLED:
                 self._loadable = {event.digest, *self._last_serialized.values()}
-                self._valid[_FIRST_EPOCH].discard(_NO_DATA)
+                self._valid[_FIRST_EPOCH].discard(NO_DATA)
                 self._next_copy = None
 
     def _enter_epoch(self, epoch: int, event: HookEvent) -> None:

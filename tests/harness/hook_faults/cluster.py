@@ -6,7 +6,7 @@ import itertools
 import json
 import shutil
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
@@ -23,9 +23,19 @@ from tests.harness.forked import _FORK_SERVER
 from tests.harness.polling import wait
 
 from .checker import HookChecker
-from .history import DISK, EXTENSIONS, Digests, EventKind, HookEvent, HookHistory, find_copies
+from .history import (
+    EXTENSIONS,
+    MEMORY,
+    SQLITE,
+    Digests,
+    EventKind,
+    HookEvent,
+    HookHistory,
+    find_copies,
+)
 from .member import MemberReport, run_member
 from .service import TrapPoint
+from .sqlite_service import create_database, delete_database
 
 MEMBERS: Final = ("n0", "n1", "n2")
 _REPORT_EVERY_S: Final = 0.05
@@ -63,11 +73,16 @@ class HookCluster:
         addresses = [f"127.0.0.1:{port}" for port in find_free_ports(2 * len(MEMBERS))]
         self._raft_addresses = dict(zip(MEMBERS, addresses[::2], strict=True))
         self._api_addresses = dict(zip(MEMBERS, addresses[1::2], strict=True))
-        self._checkers = {name: HookChecker(on_disk=name == DISK) for name in EXTENSIONS}
+        self._checkers = {name: HookChecker(on_disk=name != MEMORY) for name in EXTENSIONS}
         self._processes: dict[str, tuple[BaseProcess, Connection]] = {}
         self._ids = itertools.count(1)
         self._calls: dict[int, MemberCall] = {}
         self._trapped: dict[str, set[str]] = {}  # The extensions that have reached a member's trap.
+        self._saves_periodically = False
+        self._journal_mode = "wal" if seed % 2 else "delete"
+        for member in MEMBERS:
+            (directory / member).mkdir()
+            create_database(directory / member, self._journal_mode)
 
     # -- Processes
 
@@ -87,7 +102,7 @@ class HookCluster:
         self.history.record(HookEvent(EventKind.STARTED, member))
         connection, member_end = _FORK_SERVER.Pipe()
         seed = f"{self._seed} {next(self._ids)}"
-        arguments = (config, member_end, seed, trap_point)
+        arguments = (config, member_end, seed, trap_point, self._saves_periodically)
         process = _FORK_SERVER.Process(target=run_member, args=arguments)
         process.start()
         member_end.close()
@@ -105,9 +120,20 @@ class HookCluster:
         self._end_process(member)
 
     def empty_disk(self, member: str) -> None:
-        """Delete the data directory and the service's file of a member that is down."""
+        """Delete the data directory and the services' files of a member that is down."""
         shutil.rmtree(self.directory / member)
         self.history.record(HookEvent(EventKind.EMPTIED, member))
+
+    def lose_file(self, member: str, *, is_recreated: bool) -> None:
+        """Delete a member's SQLite file. With `is_recreated`, an empty one takes its place."""
+        self.note("lost file", member)
+        if member in self._processes:
+            self.call(member, "lose_file", is_recreated)
+        else:
+            delete_database(self.directory / member)
+            if is_recreated:
+                create_database(self.directory / member, self._journal_mode)
+        self.history.record(HookEvent(EventKind.EMPTIED, member, SQLITE))
 
     def close(self) -> None:
         """Kill all members."""
@@ -164,9 +190,17 @@ class HookCluster:
         self._trapped[member] = set()
         self.call(member, "set_trap", point, fails)
 
-    def is_trapped(self, member: str) -> bool:
-        """Check whether both extensions have reached the member's trap."""
-        return self._trapped[member] == set(EXTENSIONS)
+    def is_trapped(self, member: str, extensions: Iterable[str] = EXTENSIONS) -> bool:
+        """Check whether all of these extensions have reached the member's trap."""
+        return self._trapped[member].issuperset(extensions)
+
+    def set_periodic_saves(self, *, is_on: bool) -> None:
+        """Start or stop the leader's periodic saves, also on the members that start later."""
+        if is_on != self._saves_periodically:
+            self._saves_periodically = is_on
+            method = "start_periodic_saves" if is_on else "stop_periodic_saves"
+            for call in [self.send(member, method) for member in self._processes]:
+                assert self.finish(call), call
 
     # -- Checks
 

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+import sqlite3
 import time
-from collections.abc import Iterable
+from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum, auto
 from pathlib import Path
@@ -18,12 +20,17 @@ from typing import Final
 from heroctl_core.state import saved_copy
 from heroctl_core.state.extensions import PREFIX
 from heroctl_core.state.machine import View
+from heroctl_core.state.table_view import TableView
 
 DISK: Final = "disk"
 MEMORY: Final = "memory"
-EXTENSIONS: Final = (DISK, MEMORY)
+SQLITE: Final = "sqlite"
+EXTENSIONS: Final = (DISK, MEMORY, SQLITE)
+NO_DATA: Final = "empty"
 
 Digests = dict[str, str]  # The digest of some data, by extension.
+
+_database_digests: Final[dict[tuple[str, ...], str]] = {}  # By the keys of a copy's chunks.
 
 
 class EventKind(StrEnum):
@@ -39,7 +46,7 @@ class EventKind(StrEnum):
     RESPONSE = auto()
     # The test records these.
     STARTED = auto()
-    EMPTIED = auto()
+    EMPTIED = auto()  # A member has lost its disk, or one extension's file.
     RESTORING = auto()  # The next epochs start with this copy.
     SURVIVING = auto()  # They may also have this data of a survivor.
     SETTLED = auto()  # No operation is running, and this is the copy.
@@ -114,6 +121,26 @@ def compute_digest(data: bytes) -> str:
     return _digest_chunk_keys(saved_copy.list_chunk_keys(data))
 
 
+def compute_rows_digest(db: sqlite3.Connection) -> str:
+    """Return the name of a database's rows. Its bytes differ between members, as its id does."""
+    if not db.execute("select * from sqlite_master").fetchall():
+        return NO_DATA
+    rows = db.execute("select content from parts order by id").fetchall()
+    return compute_digest(b"".join(content for (content,) in rows))
+
+
+def compute_database_digest(data: bytes | bytearray) -> str:
+    """Return the name of the rows in the bytes of a database, or "damaged"."""
+    with closing(sqlite3.connect(":memory:")) as db:
+        try:
+            # These two bytes turn off WAL mode, in which a database does not open in memory.
+            db.deserialize(data[:18] + b"\x01\x01" + data[20:])
+            is_intact = db.execute("pragma integrity_check").fetchall() == [("ok",)]
+            return compute_rows_digest(db) if is_intact else "damaged"
+        except sqlite3.DatabaseError:
+            return "damaged"
+
+
 def find_copies(view: View) -> Digests:
     """Return the digests of the copies in a state."""
     copies = {}
@@ -121,10 +148,21 @@ def find_copies(view: View) -> Digests:
         rows = view.tables.get(PREFIX + extension)
         head = saved_copy.read_head(rows)
         if rows is not None and head is not None:
-            is_complete = all(rows.get(key) is not None for key in head.chunks)
-            copies[extension] = _digest_chunk_keys(head.chunks) if is_complete else "incomplete"
+            copies[extension] = _digest_copy(extension, rows, head)
     return copies
 
 
-def _digest_chunk_keys(keys: Iterable[str]) -> str:
-    return hashlib.sha256(" ".join(keys).encode()).hexdigest()[:10]
+def _digest_copy(extension: str, rows: TableView, head: saved_copy.Head) -> str:
+    if any(rows.get(key) is None for key in head.chunks):
+        return "incomplete"
+    if extension != SQLITE:
+        return _digest_chunk_keys(head.chunks)
+    if head.chunks not in _database_digests:
+        data = saved_copy.join_chunks(rows, head)
+        assert data is not None
+        _database_digests[head.chunks] = compute_database_digest(data)
+    return _database_digests[head.chunks]
+
+
+def _digest_chunk_keys(keys: Sequence[str]) -> str:
+    return hashlib.sha256(" ".join(keys).encode()).hexdigest()[:10] if keys else NO_DATA

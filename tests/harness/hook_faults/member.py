@@ -6,6 +6,7 @@ import json
 import logging
 import os
 import threading
+import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,16 +17,21 @@ from typing import Any, Final
 
 from heroctl_core import ControlPlane
 from heroctl_core.config.model import Config
-from heroctl_core.errors import HeroctlError
+from heroctl_core.errors import HeroctlError, PartialCopy
+from heroctl_core.node.hooks import data_thread
+from heroctl_core.node.hooks.sqlite import file as sqlite_file
 from heroctl_core.raft.consensus.elections import Timing
 from heroctl_core.raft.generations import rules
 from heroctl_core.state import saved_copy, staging
 from tests.harness.polling import wait
 
-from .history import DISK, MEMORY, Digests, EventKind, HookEvent, HookHistory, find_copies
+from .history import DISK, MEMORY, SQLITE, Digests, EventKind, HookEvent, HookHistory, find_copies
 from .service import FaultyService, Trap, TrapPoint
+from .sqlite_service import SqliteService
 
 _SAMPLE_EVERY_S: Final = 0.02
+_SAVE_EVERY_S: Final = 0.4
+_NEVER_S: Final = 1e6
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,13 +48,14 @@ class MemberReport:
     status: Any
     epoch: int
     has_quorum: bool
+    is_leader: bool
     data: Digests
     copies: Digests
     hook_alerts: list[str]
 
 
 class HookMember:
-    """A node with two services. The test calls the public methods, each on a new thread."""
+    """A node with three services. The test calls the public methods, each on a new thread."""
 
     def __init__(
         self, config: Config, history: HookHistory, seed: str, trap_point: TrapPoint | None
@@ -60,14 +67,18 @@ class HookMember:
             self._trap.set(trap_point, fails=False)
         _add_trap_to_calls(self._trap)
         directory = config.node.data_dir.parent
-        self._services = {
-            name: FaultyService(name, directory, history, self._trap, seed)
-            for name in (DISK, MEMORY)
+        self._sqlite = SqliteService(directory, history, self._trap, seed)
+        self._services: dict[str, FaultyService | SqliteService] = {
+            DISK: FaultyService(DISK, directory, history, self._trap, seed),
+            MEMORY: FaultyService(MEMORY, directory, history, self._trap, seed),
+            SQLITE: self._sqlite,
         }
         self._last_samples: dict[tuple[EventKind, str], tuple[int, str]] = {}
         self._sample_lock = threading.Lock()
         extensions = [service.hooks for service in self._services.values()]
         self._node = ControlPlane.open(config, extensions=extensions, wait_s=0)
+        self._periodic_since_s = time.monotonic()
+        self._node._wiring.hooks.data.get_backup_interval_s = self._compute_interval_s
 
     def set_trap(self, point: TrapPoint, fails: bool) -> None:
         self._trap.set(point, fails=fails)
@@ -76,25 +87,44 @@ class HookMember:
         self._trap.release()
 
     def write(self) -> Digests:
-        """Change the data of both services, and return it. No load may be due."""
+        """Change the data of all services, and return it. No load may be due."""
         with self._sample_lock:
             for service in self._services.values():
                 service.write(self._node.status().epoch)
         return self._list_data()
 
+    def lose_file(self, is_recreated: bool) -> None:
+        self._sqlite.lose_file(is_recreated=is_recreated)
+
+    def start_periodic_saves(self) -> None:
+        self._periodic_since_s = time.monotonic()
+        _set_periodic_saves(is_on=True)
+        self._node._wiring.hooks.data.wake()
+
+    def stop_periodic_saves(self) -> None:
+        """Stop them, and wait for one that is running. No trap may be set."""
+        _set_periodic_saves(is_on=False)
+        self._node._wiring.hooks.data.capture()  # This queues behind that save, and stores nothing.
+
     def advance_revision(self) -> int:
         return self._node.settings.put("filler", os.urandom(8).hex()).revision
 
     def save(self, archive: Path) -> dict[str, str | None]:
-        snapshot = self._node.snapshot.save(archive)
+        try:
+            snapshot = self._node.snapshot.save(archive)
+        except PartialCopy as error:
+            return {"warning": error.message}
         return {"warning": "stale" if snapshot.stale else snapshot.warning}
 
     def restore(self, archive: Path, force_bootstrap: bool) -> int:
         """Restore an archive, and return the new epoch."""
         cluster = self._node.config.cluster.name
-        self._node.snapshot.restore(
-            archive, confirm_cluster=cluster, force_bootstrap=force_bootstrap
-        )
+        try:
+            self._node.snapshot.restore(
+                archive, confirm_cluster=cluster, force_bootstrap=force_bootstrap
+            )
+        except PartialCopy as error:  # The rows are restored, and the member continues to load.
+            self._history.record(HookEvent(EventKind.NOTE, self._name, text=error.message))
         self.sample()
         return self._node.status().epoch
 
@@ -116,7 +146,10 @@ class HookMember:
         data = self._list_data()
         self.sample()
         copies = find_copies(view)
-        report = MemberReport(status.to_json(), view.epoch, status.has_quorum, data, copies, alerts)
+        is_leader = self._node._wiring.hooks.data.is_leader()
+        report = MemberReport(
+            status.to_json(), view.epoch, status.has_quorum, is_leader, data, copies, alerts
+        )
         return asdict(report)
 
     def sample(self) -> None:
@@ -125,12 +158,18 @@ class HookMember:
             view = self._node._wiring.catalogue.reader.view("stale")
             for name, digest in find_copies(view).items():
                 self._record_sample(EventKind.STORED, name, digest, view.epoch)
-            with self._services[DISK].lock, self._services[MEMORY].lock:
+            with self._services[DISK].lock, self._services[MEMORY].lock, self._sqlite.lock:
                 status = self._node.status()
                 # A status is not atomic, so it says nothing if a restore was applied meanwhile.
                 if status.is_ready and status.epoch == view.epoch:
                     for name, digest in self._list_data().items():
-                        self._record_sample(EventKind.READY, name, digest, view.epoch)
+                        # A running member stays ready without its file. Only its saves fail.
+                        if not (name == SQLITE and self._sqlite.is_lost):
+                            self._record_sample(EventKind.READY, name, digest, view.epoch)
+
+    def _compute_interval_s(self) -> float:
+        """Lengthen the interval over time, or the leader would overtake each slower save."""
+        return (time.monotonic() - self._periodic_since_s) / 4
 
     def _list_data(self) -> Digests:
         return {name: service.digest for name, service in self._services.items()}
@@ -143,7 +182,11 @@ class HookMember:
 
 
 def run_member(
-    config: Config, requests: Connection, seed: str, trap_point: TrapPoint | None
+    config: Config,
+    requests: Connection,
+    seed: str,
+    trap_point: TrapPoint | None,
+    saves_periodically: bool,
 ) -> None:
     """Run a member until it is killed, or the test's process has ended."""
     directory = config.node.data_dir.parent
@@ -152,6 +195,7 @@ def run_member(
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     threading.excepthook = _exit_after_error
     _shorten_waits()
+    _set_periodic_saves(is_on=saves_periodically)
     history = HookHistory(directory.parent)
     member = HookMember(config, history, seed, trap_point)
 
@@ -187,9 +231,14 @@ def _shorten_waits() -> None:
     for module, name, value in (
         (rules, "LEAVE_AFTER_NO_QUORUM_S", 1.0),
         (staging, "ABANDONED_MS", 3000),
+        (sqlite_file, "_SETTLED_NS", 10**8),  # A periodic save can then skip an unchanged file.
     ):
         assert hasattr(module, name), f"{name} does not exist"
         setattr(module, name, value)
+
+
+def _set_periodic_saves(*, is_on: bool) -> None:
+    vars(data_thread)["SAVE_EVERY_MIN_S"] = _SAVE_EVERY_S if is_on else _NEVER_S
 
 
 def _add_trap_to_calls(trap: Trap) -> None:

@@ -1,7 +1,8 @@
 """The rounds of faults, and the run of one seed. The cluster settles after each round.
 
 A round holds a save or a load at a chosen step, and then restores, forces a bootstrap, kills a
-member or empties a disk. tests/long/test_hook_faults.py runs every round, and random orders.
+member, empties a disk or deletes a SQLite file. tests/long/test_hook_faults.py runs every round,
+and random orders.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from .cluster import MEMBERS, HookCluster, MemberCall
-from .history import DISK, MEMORY, Digests, EventKind
+from .history import EXTENSIONS, MEMORY, SQLITE, Digests, EventKind
 from .service import TrapPoint
 
 _WRITE_POINTS: Final = (TrapPoint.BEGIN, TrapPoint.CHUNK, TrapPoint.COMMIT)
@@ -39,12 +40,15 @@ class HookRound:
         self._victim, self._helper, self._bystander = rng.sample(MEMBERS, len(MEMBERS))
         self._data: dict[str, Digests] = {name: cluster.call(name, "write") for name in MEMBERS}
         self._expected: Digests = {}
+        # They start after the writes, so that none of them has the data of an earlier round.
+        cluster.set_periodic_saves(is_on=rng.random() < 0.5)
 
     def finish(self) -> None:
         """Wait for the cluster to settle, and check the archives of this round."""
         for archive, call in self._saves:
             if self._cluster.finish(call):
                 self._read_archive(archive)
+        self._cluster.set_periodic_saves(is_on=False)
         self._cluster.settle(self._expected)
 
     # -- Saves and restarts
@@ -80,6 +84,40 @@ class HookRound:
         self._end_member(self._victim)
         cluster.start(self._victim)
         cluster.note("restore" if cluster.finish(restore) else "restore with an error")
+
+    def save_periodically(self) -> None:
+        """Wait for the leader to store two writes without a request, and then for its successor."""
+        cluster = self._cluster
+        cluster.set_periodic_saves(is_on=True)
+        leader = self._wait_for_periodic_save(MEMBERS)
+        cluster.call(leader, "write")
+        leader = self._wait_for_periodic_save(MEMBERS)
+        cluster.kill(leader)
+        self._wait_for_periodic_save([member for member in MEMBERS if member != leader])
+        cluster.start(leader)
+
+    # -- A lost SQLite file
+
+    def lose_file_while_down(self) -> None:
+        """Start a member without its file, and perhaps kill it during the load that follows."""
+        cluster = self._cluster
+        self._end_member(self._victim)
+        self._lose_file()
+        if self._rng.random() < 0.5:
+            cluster.start(self._victim, TrapPoint.DESERIALIZE)
+            cluster.wait(partial(cluster.is_trapped, self._victim, [SQLITE]))
+            cluster.kill(self._victim)
+        cluster.start(self._victim)
+
+    def lose_file_while_running(self) -> None:
+        self._lose_file()
+        self._replace_lost_file()
+
+    def lose_file_during_save(self, point: TrapPoint) -> None:
+        self._hold_save(point)
+        self._lose_file()
+        self._cluster.call(self._victim, "release_trap")
+        self._replace_lost_file()
 
     # -- Faults during a save
 
@@ -204,7 +242,7 @@ class HookRound:
 
     def _read_archive(self, archive: Path) -> Digests:
         copies = self._archives.get(archive) or self._cluster.read_archive(archive)
-        if copies.keys() == {DISK, MEMORY}:
+        if copies.keys() == set(EXTENSIONS):
             self._archives[archive] = copies
         return copies
 
@@ -228,6 +266,34 @@ class HookRound:
             self._cluster.kill(member)
         else:
             self._cluster.stop(member)
+
+    def _wait_for_periodic_save(self, members: Sequence[str]) -> str:
+        """Wait until the copies have the data of the leader, and return its name."""
+
+        def find_saved_leader() -> str | None:
+            for member in members:
+                report = self._cluster.report(member, is_linearizable=False)
+                if report is not None and report.is_leader and report.copies == report.data:
+                    return member
+            return None
+
+        leader = self._cluster.wait(find_saved_leader, 0.05)
+        self._cluster.note("periodic save", leader)
+        return leader
+
+    def _lose_file(self) -> None:
+        self._cluster.lose_file(self._victim, is_recreated=self._rng.random() < 0.5)
+
+    def _replace_lost_file(self) -> None:
+        """Require that the running victim cannot save, and then restore or restart it."""
+        self._save(self._victim)
+        warning = self._saves[-1][1].result["warning"]
+        assert f"extension {SQLITE}" in (warning or ""), f"a lost file was saved: {warning}"
+        if self._rng.random() < 0.4:
+            self._restore(self._helper, self._choose_archive())
+        else:
+            self._end_member(self._victim)
+            self._cluster.start(self._victim)
 
     def _replace_disk(self, member: str) -> None:
         """Restart a member with an empty disk, and wait until it is held in its load."""
@@ -315,6 +381,9 @@ def _list_rounds() -> dict[str, Callable[[HookRound], None]]:
         HookRound.save_on_all_members,
         HookRound.restart_members,
         HookRound.race,
+        HookRound.save_periodically,
+        HookRound.lose_file_while_down,
+        HookRound.lose_file_while_running,
         HookRound.restore_during_load,
         HookRound.kill_during_load,
         HookRound.bootstrap_from_own_state,
@@ -330,6 +399,7 @@ def _list_rounds() -> dict[str, Callable[[HookRound], None]]:
         HookRound.save_during_save,
         HookRound.kill_during_save,
         HookRound.empty_disk_during_save,
+        HookRound.lose_file_during_save,
     )
     for method_with_point, point in itertools.product(methods_with_point, _SAVE_POINTS):
         rounds[f"{method_with_point.__name__} {point}"] = partial(method_with_point, point=point)

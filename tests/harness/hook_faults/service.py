@@ -29,7 +29,7 @@ class TrapPoint(StrEnum):
     BEGIN = auto()  # This call and the next two have passed the writer's own check.
     CHUNK = auto()  # One chunk has been written.
     COMMIT = auto()
-    DESERIALIZE = auto()  # Half of the data has been replaced.
+    DESERIALIZE = auto()  # Half of the data has been replaced, or all or none of a SQLite file.
 
 
 class Trap:
@@ -63,8 +63,35 @@ class Trap:
         wait(lambda: self._setting is not setting, timeout_s=float("inf"))
 
 
+class FaultInjector:
+    """The trap, the random faults and the history of one extension on one member."""
+
+    def __init__(self, name: str, member: str, history: HookHistory, trap: Trap, seed: str) -> None:
+        self._name = name
+        self._member = member
+        self._history = history
+        self._trap = trap
+        self._rng = random.Random(f"{seed} {name} faults")
+
+    def visit(self, point: TrapPoint) -> None:
+        """Visit the trap. Then perhaps wait for a moment, and perhaps raise OSError."""
+        self._trap.visit(point, self._name)
+        if self._rng.random() < _DELAY_RATE:
+            end_s = time.monotonic() + self._rng.uniform(0, _DELAY_MAX_S)
+            wait(lambda: time.monotonic() >= end_s)
+        if self._rng.random() < _FAILURE_RATE:
+            self.record(EventKind.NOTE, text="fails at random")
+            raise OSError("this function fails at random")
+
+    def record(
+        self, kind: EventKind, digest: str = "", epoch: int | None = None, text: str = ""
+    ) -> None:
+        """Add an event to the history."""
+        self._history.record(HookEvent(kind, self._member, self._name, digest, epoch, text))
+
+
 class FaultyService:
-    """The data of one extension.
+    """The data of one extension with its own functions.
 
     Attributes:
         hooks: The extension to pass to `open`.
@@ -76,13 +103,13 @@ class FaultyService:
     ) -> None:
         self.lock = threading.RLock()
         self.hooks = SnapshotHooks(
-            name, serialize=self._serialize, deserialize=self._deserialize, on_disk=name == DISK
+            name,
+            serialize=self._serialize,
+            deserialize=self._deserialize,
+            on_disk=name == DISK,
+            same_on_every_member=True,
         )
-        self._name = name
-        self._member = directory.name
-        self._history = history
-        self._trap = trap
-        self._fault_rng = random.Random(f"{seed} {name} faults")
+        self._faults = FaultInjector(name, directory.name, history, trap, seed)
         self._data_rng = random.Random(f"{seed} {name} data")
         self._file = directory / "service-data" if name == DISK else None
         self._data = self._file.read_bytes() if self._file and self._file.exists() else b""
@@ -99,22 +126,20 @@ class FaultyService:
                 chunks.append(chunk if is_kept else rng.randbytes(CHUNK_BYTES))
             chunks.append(rng.randbytes(rng.randrange(16, CHUNK_BYTES)))
             self._replace(b"".join(chunks))
-            self._record(EventKind.WROTE, self.digest, epoch)
+            self._faults.record(EventKind.WROTE, self.digest, epoch)
 
     def _serialize(self) -> bytes:
         with self.lock:
             data = self._data
-        self._trap.visit(TrapPoint.SERIALIZE, self._name)
-        self._delay_or_fail()
-        self._record(EventKind.SERIALIZED, compute_digest(data))
+        self._faults.visit(TrapPoint.SERIALIZE)
+        self._faults.record(EventKind.SERIALIZED, compute_digest(data))
         return data
 
     def _deserialize(self, data: bytes) -> None:
-        self._record(EventKind.RECEIVED, compute_digest(data))
+        self._faults.record(EventKind.RECEIVED, compute_digest(data))
         # A failure or a kill leaves data that is neither old nor new.
         self._replace(data[: len(data) // 2])
-        self._trap.visit(TrapPoint.DESERIALIZE, self._name)
-        self._delay_or_fail()
+        self._faults.visit(TrapPoint.DESERIALIZE)
         self._replace(data)
 
     def _replace(self, data: bytes) -> None:
@@ -123,16 +148,3 @@ class FaultyService:
                 self._file.write_bytes(data)
             self._data = data
             self.digest = compute_digest(data)
-
-    def _delay_or_fail(self) -> None:
-        if self._fault_rng.random() < _DELAY_RATE:
-            end_s = time.monotonic() + self._fault_rng.uniform(0, _DELAY_MAX_S)
-            wait(lambda: time.monotonic() >= end_s)
-        if self._fault_rng.random() < _FAILURE_RATE:
-            self._record(EventKind.NOTE, text="fails at random")
-            raise OSError("this function fails at random")
-
-    def _record(
-        self, kind: EventKind, digest: str = "", epoch: int | None = None, text: str = ""
-    ) -> None:
-        self._history.record(HookEvent(kind, self._member, self._name, digest, epoch, text))
