@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import ControlPlane, Extension
+from heroctl_core.errors import PartialCopy
 from heroctl_core.node.hooks import calls, restore_hooks, save_hooks
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.shop import list_alerts
@@ -44,8 +45,10 @@ def test_backup_after_a_restore_does_not_overwrite_the_restored_row():
             assert cp.snapshot.save("good.tar.gz").warning is None
             data[0] = b"bad"
             cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
-            cp.backups.run()
-            assert "after_restore has not succeeded" in cp.snapshot.save(io.BytesIO()).warning
+            with pytest.raises(PartialCopy, match="after_restore has not succeeded"):
+                cp.backups.run()
+            with pytest.raises(PartialCopy, match="after_restore has not succeeded"):
+                cp.snapshot.save(io.BytesIO())
             assert list_alerts(cp) == []
         finally:
             may_load.set()
@@ -84,6 +87,8 @@ def test_failing_after_restore_raises_an_alert_until_a_retry_succeeds(monkeypatc
 @pytest.mark.parametrize("hook", ["before_save", "after_save", "after_restore", "on_mode_change"])
 def test_hanging_hook_raises_an_alert_that_names_it(hook, monkeypatch):
     monkeypatch.setattr(calls, "HANG_S", 0.05)
+    # The last `before_save`, which `close` calls, must wait for `after_restore`.
+    monkeypatch.setattr(save_hooks, "SETTLE_S", DEADLINE_S)
     may_return = threading.Event()
     hooks = {"after_restore": lambda: None, hook: lambda *_: may_return.wait(DEADLINE_S)}
 
