@@ -1,28 +1,31 @@
-"""Three members of release 0.11.0 gain `SnapshotHooks` in a rolling deploy, and lose them again.
+"""Three members change their `SnapshotHooks` in a rolling deploy, and are rolled back.
 
-Each member is a real process with its own SQLite file, and backs up to MinIO. Only a restore or an
-empty disk may replace that file.
+Members of release 0.11.0 gain the hooks. Members of 0.12.0 replace the recipe of its manual with
+`SnapshotHooks.sqlite`. Each member is a real process with its own SQLite file, and backs up to
+MinIO. Only a restore, an empty disk or a lost file may replace that file.
 """
 
 from __future__ import annotations
 
 import json
 import re
+import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from heroctl_core.state.saved_copy import HEAD, OUTDATED
+from heroctl_core.errors import PartialCopy
+from heroctl_core.state.saved_copy import HEAD, OUTDATED, decode_head
 from heroctl_core.values.releases import parse_release
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.programs.rolling_programs import CALL, PUT, PUT_UNDER_LOCK
+from tests.harness.programs.rolling_programs import CALL, PUT, PUT_UNDER_LOCK, SHOP_FILE
 from tests.harness.releases import RELEASES, install_release
 from tests.harness.servers.minio_server import run_minio
 from tests.harness.servers.s3_server import S3Server
 from tests.harness.shop import Shop
-from tests.harness.sites.hooks_site import HooksSite
+from tests.harness.sites.hooks_site import HooksSite, SqliteSite
 from tests.harness.sites.rolling_site import NEW, POLL_S, EmbeddedSite, OldClient, select_release
 
 pytestmark = pytest.mark.timeout(1800)
@@ -40,6 +43,12 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return install_release(RELEASES["0.11.0"], tmp_path_factory.mktemp("old"))
 
 
+@pytest.fixture(scope="module")
+def recipe_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Install the last release without `SnapshotHooks.sqlite`."""
+    return install_release(RELEASES["0.12.0"], tmp_path_factory.mktemp("recipe"))
+
+
 @pytest.fixture
 def s3(tmp_path: Path) -> Iterator[S3Server]:
     with run_minio(tmp_path / "minio") as minio:
@@ -53,6 +62,19 @@ def site(tmp_path: Path, old: Path, s3: S3Server) -> Iterator[HooksSite]:
         create_cluster(site)
         site.add_order("first")
         yield site
+
+
+@pytest.fixture
+def shops(tmp_path: Path, recipe_release: Path, s3: S3Server) -> Iterator[SqliteSite]:
+    """Run three shops of 0.12.0 with its recipe, each with the order `first`, which is saved."""
+    with SqliteSite(tmp_path, recipe_release, s3) as site:
+        create_cluster(site, (0, 12))
+        site.add_order("first")
+        flush(site, "a")
+        yield site
+
+
+# -- From no hooks
 
 
 def test_deploy_with_a_rollback_keeps_the_data_of_every_member(site: HooksSite) -> None:
@@ -199,15 +221,136 @@ def test_restore_during_the_deploy_misses_members_without_the_hooks(
     wait_for_orders(site, ["first"])
 
 
+# -- From the recipe to `SnapshotHooks.sqlite`
+
+
+def test_deploy_of_the_built_in_with_a_rollback_keeps_every_order(shops: SqliteSite) -> None:
+    orders = ["first"]
+    with closing(OldClient(shops, "client", PUT, PUT_UNDER_LOCK)) as writer:
+        ids = []
+        for name, release in (("a", NEW), ("b", NEW), ("a", shops.old), ("c", NEW), ("a", NEW)):
+            with shops.send_orders(orders):
+                deploy_and_lead(shops, writer, name, release)
+            check_orders(shops, orders)
+            for saver in NAMES:
+                orders.append(f"{len(ids)}-saved-by-{saver}")
+                shops.add_order(orders[-1])
+                flush(shops, saver)
+                assert read_copy_orders(shops, name) == orders
+            ids.append(read_application_id(shops, "a"))
+        writer.stop()
+    check_writes(shops, writer)
+    back_up(shops, "a")
+    check_no_alerts(shops)
+    assert [shops.list_replaced_orders(name) for name in NAMES] == [[], [], []]
+    assert set(ids) == {ids[0]} != {0}
+
+    # The member that was rolled back still recognizes the loss of its file.
+    lose_file_and_restart(shops, "a")
+    check_orders(shops, orders)
+
+
+@pytest.mark.parametrize("leader", ["a", "b"], ids=["old-leader", "new-leader"])
+def test_recipe_and_built_in_load_each_others_copies(shops: SqliteSite, leader: str) -> None:
+    """During the restores, a is rolled back, b has the built-in, and c has never had it."""
+    by_recipe = shops.directory / "by-recipe.tar.gz"
+    by_built_in = shops.directory / "by-built-in.tar.gz"
+    shops.run("c", "snapshot", "save", by_recipe)
+    orders = ["first"]
+    with shops.send_orders(orders):
+        shops.restart("a", NEW)
+        shops.restart("b", NEW)
+        shops.restart("a", shops.old)
+        lead(shops, leader)
+    shops.run("b", "snapshot", "save", by_built_in)
+    shops.add_order("undone")
+
+    restore(shops, "b", by_recipe)
+    wait_for_orders(shops, ["first"])
+    shops.add_order("undone-too")
+    restore(shops, "a", by_built_in)
+    wait_for_orders(shops, orders)
+    replaced = [[*orders, "undone"], ["first", "undone-too"]]
+    assert [shops.list_replaced_orders(name) for name in NAMES] == [replaced] * 3
+
+    # The recipe has given a and c the id of b. Neither may take its file for a foreign one.
+    assert read_application_id(shops, "a") == read_application_id(shops, "b")
+    with shops.send_orders(orders):
+        shops.restart("a", NEW)
+        shops.restart("c", NEW)
+    check_orders(shops, orders)
+    assert [shops.list_replaced_orders(name) for name in NAMES] == [replaced] * 3
+    for name in NAMES:
+        flush(shops, name)
+    back_up(shops, "a")
+    lose_file_and_restart(shops, "a")
+    check_orders(shops, orders)
+
+
+def test_rollback_and_upgrade_load_a_restore_that_the_member_has_missed(shops: SqliteSite) -> None:
+    snapshot = shops.directory / "saved.tar.gz"
+    shops.restart("a", NEW)
+    shops.restart("b", NEW)
+    shops.run("b", "snapshot", "save", snapshot)
+    for release in (shops.old, NEW):
+        shops.add_order("undone")
+        lead(shops, "b")
+        assert shops.stop("a") == {"a": 0}
+        restore(shops, "b", snapshot)
+        shops.nodes["a"].env |= select_release(release)
+        shops.start("a")
+        shops.wait_for_all_voters()
+        wait_for_orders(shops, ["first"])
+        assert shops.list_replaced_orders("a")[-1] == ["first", "undone"]
+    shops.add_order("later")
+    flush(shops, "a")
+    assert read_copy_orders(shops, "c") == ["first", "later"]
+
+
+def test_backup_through_a_follower_of_either_release_has_the_orders(shops: SqliteSite) -> None:
+    orders = ["first"]
+    shops.restart("a", NEW)
+    shops.restart("b", NEW)
+    for leader, follower in (("c", "a"), ("a", "b"), ("a", "c")):
+        lead(shops, leader)
+        orders.append(f"{leader}-through-{follower}")
+        shops.add_order(orders[-1])
+        shops.run(follower, "backup", "run")
+        assert read_copy_orders(shops, follower) == orders
+
+    # The record of this run has a field that 0.12.0 does not know.
+    file = shops.nodes["a"].directory / SHOP_FILE
+    moved = file.rename(file.with_name("moved"))
+    with (
+        shops.nodes["b"].client(timeout_s=DEADLINE_S) as client,
+        pytest.raises(PartialCopy, match=f"{SHOP_FILE} does not exist"),
+    ):
+        client.backups.run()
+    shops.run("c", "backup", "run")  # A follower of 0.12.0 cannot report the failure.
+    assert read_copy_orders(shops, "c") == orders
+    moved.rename(file)
+
+    shops.restart("b", shops.old)
+    lead(shops, "c")
+    orders.append("c-through-b")
+    shops.add_order(orders[-1])
+    back_up(shops, "b")
+    shops.add_order("undone")
+    options = ("--latest", "--online", "--yes", "--confirm-cluster=heroctl")
+    shops.run("a", "snapshot", "restore", *options)
+    wait_for_orders(shops, orders)
+    assert not any("Traceback" in node.log_file.read_text() for node in shops.nodes.values())
+
+
 # -- Steps
 
 
-def create_cluster(site: EmbeddedSite) -> None:
+def create_cluster(site: EmbeddedSite, release: tuple[int, int] = (0, 11)) -> None:
     site.create_cluster()
     site.run("a", "key", "confirm", site.key_file)
     flush(site, "a")
     # A build without git history is 0.11.1.dev0, which rules about versions must count as 0.11.
-    assert {parse_release(member.version) for member in site.client.members.list()} == {(0, 11)}
+    assert {parse_release(member.version) for member in site.client.members.list()} == {release}
 
 
 def lead(site: EmbeddedSite, name: str) -> None:
@@ -244,7 +387,30 @@ def restore(site: HooksSite, name: str, snapshot: Path) -> None:
     site.run(name, "snapshot", "restore", snapshot, *options)
 
 
+def lose_file_and_restart(site: SqliteSite, name: str) -> None:
+    assert site.stop(name) == {name: 0}
+    for file in site.nodes[name].directory.glob(f"{SHOP_FILE}*"):
+        file.unlink()
+    site.start(name)
+    site.wait_for_all_voters()
+
+
 # -- Checks
+
+
+def read_application_id(site: SqliteSite, name: str) -> int:
+    with closing(sqlite3.connect(site.nodes[name].directory / SHOP_FILE)) as db:
+        return int(db.execute("pragma application_id").fetchone()[0])
+
+
+def read_copy_orders(site: SqliteSite, name: str) -> list[str]:
+    """Return the items in the cluster's copy, as a member serves it."""
+    rows = site.read_copy_rows(name)
+    head = decode_head(rows[HEAD])
+    assert head is not None
+    file = site.directory / "copy.db"
+    file.write_bytes(b"".join(rows[key] for key in head.chunks))
+    return Shop(file).orders.split()
 
 
 def check_orders(site: HooksSite, orders: list[str]) -> None:

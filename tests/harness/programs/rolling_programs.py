@@ -1,8 +1,8 @@
 """Embedded members and a client, which run unchanged on the latest release and on this one.
 
 Run one as `python -m tests.harness.programs.rolling_programs member RUNS OPTIONS_JSON`,
-`... shop OPTIONS_JSON` or `... client RECORDS WRITER...`. Each exits with 0 at SIGTERM, and with 1
-at its first error.
+`... shop OPTIONS_JSON`, `... sqlite-shop OPTIONS_JSON` or `... client RECORDS WRITER...`. Each
+exits with 0 at SIGTERM, and with 1 at its first error.
 """
 
 from __future__ import annotations
@@ -10,8 +10,10 @@ from __future__ import annotations
 import json
 import logging
 import signal
+import sqlite3
 import sys
-from contextlib import nullcontext
+from collections.abc import Callable
+from contextlib import closing, nullcontext
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final
@@ -71,6 +73,34 @@ def run_shop(options_json: str) -> None:
         wait(take_orders, timeout_s=3600, every_s=0.2)
 
 
+def run_sqlite_shop(options_json: str) -> None:
+    """Run a shop like `run_shop`, whose one connection stays open during saves and loads.
+
+    It uses `SnapshotHooks.sqlite` if its release has that, and otherwise the recipe of 0.12.0.
+    """
+
+    def take_orders() -> bool:
+        if cp.status().is_ready:
+            for file in sorted(Path(INBOX).iterdir()):
+                db.execute("insert into orders values (?, randomblob(5000))", (file.name,))
+                file.unlink()
+        return bool(signals)
+
+    # An exit between those two steps would store the order twice.
+    signals: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
+    if hasattr(heroctl_core.SnapshotHooks, "sqlite"):
+        hooks = heroctl_core.SnapshotHooks.sqlite("shop", SHOP_FILE, same_on_every_member=True)
+    else:
+        hooks = Shop(SHOP_FILE).hooks
+    with (
+        ControlPlane.open(**json.loads(options_json), extensions=[hooks]) as cp,
+        closing(sqlite3.connect(SHOP_FILE, isolation_level=None, timeout=DEADLINE_S)) as db,
+    ):
+        db.executescript("pragma journal_mode=wal; create table if not exists orders (item, scan)")
+        wait(take_orders, timeout_s=3600, every_s=0.1)
+
+
 def run_client(records: str, *names: str) -> None:
     """Run the named writers without a retry loop, record each write, and check a cache of them."""
 
@@ -100,4 +130,10 @@ def run_client(records: str, *names: str) -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
-    {"member": run_member, "shop": run_shop, "client": run_client}[sys.argv[1]](*sys.argv[2:])
+    programs: dict[str, Callable[..., None]] = {
+        "member": run_member,
+        "shop": run_shop,
+        "sqlite-shop": run_sqlite_shop,
+        "client": run_client,
+    }
+    programs[sys.argv[1]](*sys.argv[2:])

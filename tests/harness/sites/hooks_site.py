@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.harness.polling import DEADLINE_S, wait
@@ -51,3 +56,46 @@ class HooksSite(EmbeddedSite):
 
     def _name_program(self) -> list[str]:
         return ["shop"]
+
+
+class SqliteSite(HooksSite):
+    """Shops that use `SnapshotHooks.sqlite` with the new release, and 0.12.0's recipe otherwise."""
+
+    def __init__(self, directory: Path, old: Path, s3: S3Server) -> None:
+        super().__init__(directory, old, s3)
+        self._order_numbers = itertools.count()
+
+    @contextmanager
+    def send_orders(self, orders: list[str]) -> Iterator[None]:
+        """Keep sending orders to every shop during the block, and append them to `orders`.
+
+        A stopped shop takes them when it has started again. All are stored after the block.
+        """
+
+        def send() -> None:
+            while not has_ended.wait(POLL_S):
+                orders.append(self._name_order())
+                for node in self.nodes.values():
+                    (node.directory / INBOX / orders[-1]).touch()
+
+        has_ended = threading.Event()
+        with ThreadPoolExecutor() as pool:
+            sender = pool.submit(send)
+            try:
+                yield
+            finally:
+                has_ended.set()
+            sender.result()
+        orders.append(self._name_order())
+        self.add_order(orders[-1])
+
+    def list_replaced_orders(self, name: str) -> list[list[str]]:
+        """Return the items in each file that a member has kept before a load, oldest first."""
+        files = (self.nodes[name].data_dir / "hooks" / "replaced-shop").glob("*")
+        return [Shop(file).orders.split() for file in sorted(files)]
+
+    def _name_order(self) -> str:
+        return f"order-{next(self._order_numbers):06d}"  # A shop takes them in this order.
+
+    def _name_program(self) -> list[str]:
+        return ["sqlite-shop"]
