@@ -94,13 +94,13 @@ def is_copy_key(key: str) -> bool:
     return key in (HEAD, WRITER, OUTDATED) or key.startswith(_CHUNK_PREFIX)
 
 
-def iter_chunks(data: bytes | bytearray) -> Iterator[memoryview]:
+def iter_chunks(data: bytes | memoryview) -> Iterator[memoryview]:
     """Yield the chunks of `data` in order, without copying it."""
     for start in range(0, len(data), CHUNK_BYTES):
         yield memoryview(data)[start : start + CHUNK_BYTES]
 
 
-def list_chunk_keys(data: bytes | bytearray) -> tuple[str, ...]:
+def list_chunk_keys(data: bytes | memoryview) -> tuple[str, ...]:
     """Return the keys of the chunks of `data`, in order."""
     return tuple(map(_name_chunk, iter_chunks(data)))
 
@@ -123,7 +123,7 @@ class CapturedData:
         failures: Why the other extensions have none.
     """
 
-    copies: Mapping[str, tuple[Head, bytes | bytearray]] = field(default_factory=dict, repr=False)
+    copies: Mapping[str, tuple[Head, bytes | memoryview]] = field(default_factory=dict, repr=False)
     failures: Mapping[str, str] = field(default_factory=dict)
 
     def discard(self, cause: str) -> CapturedData:
@@ -174,7 +174,7 @@ def end_unfinished_saves(view: View, present: View) -> View:
     return replace(view, tables=tables)
 
 
-def _replace_copy(rows: TableView, head: Head, data: bytes | bytearray) -> TableView:
+def _replace_copy(rows: TableView, head: Head, data: bytes | memoryview) -> TableView:
     table = Table.from_view(rows)
     table.version = rows.version or 1
     for key, chunk in zip(head.chunks, iter_chunks(data), strict=True):

@@ -47,7 +47,7 @@ class CopyWriter:
             with suppress(HeroctlError):  # The save that follows or precedes it reports the cause.
                 self._call(saved_copy.encode_outdate())
 
-    def write(self, head: Head, data: bytes | bytearray, check: Callable[[], None]) -> Head:
+    def write(self, head: Head, data: bytes | memoryview, check: Callable[[], None]) -> Head:
         """Replace the copy, unless it is equal, and return its head.
 
         `check` raises if `data` must not be stored.
@@ -58,7 +58,7 @@ class CopyWriter:
             self._wait_for_rival()
         return self._write_once(head, data, check)
 
-    def _write_once(self, head: Head, data: bytes | bytearray, check: Callable[[], None]) -> Head:
+    def _write_once(self, head: Head, data: bytes | memoryview, check: Callable[[], None]) -> Head:
         check()
         self._reader.wait_for_barrier("linearizable")
         check()

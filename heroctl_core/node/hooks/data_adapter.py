@@ -63,7 +63,7 @@ class DataAdapter(Protocol):
     def read_version(self) -> object:
         """Return a value that equals an earlier one only if the data has not changed since."""
 
-    def serialize(self, restored: int, /) -> bytes | bytearray:
+    def serialize(self, restored: int, /) -> bytes | memoryview:
         """Return the data for a save."""
 
     def read_present(self) -> PresentData | None:

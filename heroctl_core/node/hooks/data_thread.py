@@ -48,7 +48,7 @@ class DataRequest:
     is_save: bool
     is_done: bool = False
     cause: str | None = None
-    copy: tuple[Head, bytes | bytearray] | None = None
+    copy: tuple[Head, bytes | memoryview] | None = None
 
 
 class SavingNode(Protocol):

@@ -45,6 +45,12 @@ class FileRecord:
         """Whether the operator has chosen to keep the present data."""
         return self._read_bytes() == b""
 
+    @property
+    def is_load_requested(self) -> bool:
+        """Whether the operator has chosen to load the copy at the node's next start."""
+        with wrap_os_errors(self._marker):
+            return self._marker.exists() and not self._marker.stat().st_size
+
     def read(self) -> RecordedFile | None:
         """Return the record, or None if it is missing, empty or damaged."""
         try:

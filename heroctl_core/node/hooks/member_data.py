@@ -203,7 +203,7 @@ class MemberData:
         """Check whether the data may differ from the copy, without calling a hook."""
         return self._last_save != (self._adapter.read_version(), self._writer.read_current_head())
 
-    def serialize(self) -> tuple[Head, bytes | bytearray]:
+    def serialize(self) -> tuple[Head, bytes | memoryview]:
         """Return the member's data with its head, or raise HookFailed."""
         marker = self.marker
         assert marker is not None and marker.restored is not None, "the data is not loaded"

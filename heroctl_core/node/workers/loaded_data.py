@@ -28,12 +28,14 @@ def list_data_extensions(extensions: Sequence[str]) -> list[str]:
     return [item.name for item in load_extensions(extensions) if isinstance(item, SnapshotHooks)]
 
 
-def has_lost_data(data_dir: Path, extensions: Sequence[str]) -> bool:
-    """Check whether a node that starts now would find that it has lost a SQLite file."""
-    return any(
-        isinstance(item, SnapshotHooks) and item._is_known_lost(FileRecord(data_dir, item.name))
-        for item in load_extensions(extensions)
-    )
+def needs_start_check(data_dir: Path, extensions: Sequence[str]) -> bool:
+    """Check whether a SQLite file is lost, or the operator has requested a load."""
+    for hooks in load_extensions(extensions):
+        if isinstance(hooks, SnapshotHooks):
+            record = FileRecord(data_dir, hooks.name)
+            if record.is_load_requested or hooks._is_known_lost(record):
+                return True
+    return False
 
 
 def require_loaded_data(

@@ -139,6 +139,9 @@ def test_quick_restart_of_the_service_loads_a_lost_sqlite_file(tmp_path):
         assert [count_rows(), count_rows()] == [1, 2]
         Path("db").unlink()
         assert count_rows() == 3
+        Path("db").write_bytes(b"damaged" * 1000)
+        Path("state/hooks/data-db").write_bytes(b"")  # The error of a save advises this.
+        assert count_rows() == 4
     finally:
         stop_node(tmp_path / "state")
-    assert "".join(map(Path.read_text, Path("state").glob("*/*.log"))).count("has started") == 2
+    assert "".join(map(Path.read_text, Path("state").glob("*/*.log"))).count("has started") == 3

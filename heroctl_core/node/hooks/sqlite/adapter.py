@@ -75,7 +75,7 @@ class SqliteAdapter:
     def read_version(self) -> object:
         return self._file.read_version()
 
-    def serialize(self, restored: int) -> bytearray:
+    def serialize(self, restored: int) -> memoryview:
         try:
             return self._run("the save", lambda: self._read_own_file(restored))
         except FileMissing as error:
@@ -85,7 +85,7 @@ class SqliteAdapter:
         except FileDamaged as error:
             raise HookFailed(f"{error}; {self._record.load_advice}") from None
 
-    def _read_own_file(self, restored: int) -> bytearray:
+    def _read_own_file(self, restored: int) -> memoryview:
         if (recorded_id := self._read_recorded_id(restored)) is None:
             recorded_id = self._adopt(restored)
         data = self._file.read(self._spool)

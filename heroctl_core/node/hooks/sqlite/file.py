@@ -7,6 +7,7 @@ SQLite locks, so only SQLite opens it, unless its header is damaged.
 
 from __future__ import annotations
 
+import mmap
 import os
 import secrets
 import sqlite3
@@ -58,7 +59,7 @@ class SqliteFile:
 
     # -- Copying
 
-    def read(self, spool: Path) -> bytearray:
+    def read(self, spool: Path) -> memoryview:
         """Return a checked copy without the remains of deleted rows. `spool` is scratch space."""
         with self._explain_errors("saved"), _create_scratch_path(spool) as path:
             with closing(self.connect()) as source:
@@ -72,7 +73,8 @@ class SqliteFile:
             with closing(_connect_scratch(path)) as copy:
                 self._check(copy)
                 roots = copy.execute("select rootpage from sqlite_master where rootpage").fetchall()
-            data = bytearray(size_bytes)
+            # A bytearray would hold the GIL while it is zeroed, and so delay the service's writers.
+            data = memoryview(mmap.mmap(-1, size_bytes, access=mmap.ACCESS_COPY))
             with path.open("rb") as file:
                 file.readinto(data)
         try:
@@ -248,7 +250,7 @@ class SqliteFile:
             raise HookFailed(f"{self.path} cannot be {verb}: {error}") from None
 
 
-def get_id(data: bytes | bytearray) -> int:
+def get_id(data: bytes | memoryview) -> int:
     """Return the application id in the bytes of a database."""
     return int.from_bytes(data[_ID], signed=True)
 

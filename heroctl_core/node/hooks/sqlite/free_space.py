@@ -17,7 +17,7 @@ _INDEX_LEAF: Final = 10
 _TABLE_LEAF: Final = 13
 
 
-def erase_free_space(data: bytearray, root_pages: Iterable[int]) -> None:
+def erase_free_space(data: memoryview, root_pages: Iterable[int]) -> None:
     """Zero the free pages, and the unused parts of the others, without moving anything.
 
     Raises:
@@ -32,7 +32,7 @@ def erase_free_space(data: bytearray, root_pages: Iterable[int]) -> None:
 class _Pages:
     """The pages of one database, each of which may be visited once."""
 
-    def __init__(self, data: bytearray) -> None:
+    def __init__(self, data: memoryview) -> None:
         self._data = data
         size, reserved = self._read("H2xB", 16)
         self._page_bytes = 65536 if size == 1 else size

@@ -49,7 +49,7 @@ def dump(path):
 def test_deleted_text_is_gone_and_every_row_stays(tmp_path, seed):
     data, roots = build_database(tmp_path / "db", seed)
     assert b"SECRET" in data
-    erase_free_space(data, roots)
+    erase_free_space(memoryview(data), roots)
     (tmp_path / "erased").write_bytes(data)
     assert b"SECRET" not in data and dump(tmp_path / "erased") == dump(tmp_path / "db")
 
@@ -63,7 +63,7 @@ def test_damage_ends_with_a_value_error_at_worst(tmp_path):
         page = rng.randrange(1, len(data) // 512) * 512
         data[page : page + 12] = rng.randbytes(12)
         with suppress(ValueError):
-            erase_free_space(data, roots)
+            erase_free_space(memoryview(data), roots)
             accepted += 1
         assert len(data) == len(original)
     assert accepted < 300
