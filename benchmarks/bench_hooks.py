@@ -1,4 +1,4 @@
-"""What `SnapshotHooks.sqlite` costs in time, CPU, memory and uploads, and how long writers wait.
+"""How much time, CPU, memory and upload `SnapshotHooks.sqlite` takes, and how long writers wait.
 
 The files are in WAL mode. In the file of large rows, each page is a row of random bytes. The file
 of small rows has an index and a few long rows, with which a save must inspect every cell.

@@ -319,11 +319,11 @@ def main() -> None:
     fail_reads()
     other_key = write_private("other.key", "ab" * 32)
     unsaved = Extension("unsaved", run_failing_command, before_save=run_failing_command)
-    with (
-        ControlPlane.open(data_dir="hook", key_file="key", extensions=[unsaved]) as node,
-        reported(),
-    ):
+    node = ControlPlane.open(data_dir="hook", key_file="key", extensions=[unsaved])
+    with reported():
         node.snapshot.save("unsaved")
+    with reported():
+        node.close()
     with ControlPlane.open(data_dir="keyed", key_file=other_key) as node:
         node.secrets.put("db", Marked.value)
     fail_to_start(ControlPlane.open)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import queue  # Its classes are looked up at each use, because gevent may replace them later.
+import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from ...raft.datadir.directory import DataDirectory
     from ...raft.runtime import Runtime
 
-_POLL_INTERVAL_S: Final = 0.1  # This applies while a call or a hook is pending.
+_POLL_INTERVAL_S: Final = 0.1  # The hooks do not see a mode that lasts only a moment.
 _IDLE_INTERVAL_S: Final = 2.0  # A stuck engine or `apply` cannot wake the thread.
 _DUMP_TIMEOUT_S: Final = 5.0
 
@@ -104,7 +105,7 @@ class ExtensionHooks:
         self._mode: Mode | None = None
         self._data_sections = [e.section for e in extensions if isinstance(e, SnapshotHooks)]
         self._observed: object = None  # Only the engine thread uses this.
-        self._is_stopped = False
+        self._stopped = threading.Event()
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._thread = create_library_thread(self._run, name="heroctl-hooks")
 
@@ -146,7 +147,7 @@ class ExtensionHooks:
 
     def close(self) -> None:
         """Wait for any running hook. Call this between closing the calls and the runtime."""
-        self._is_stopped = True
+        self._stopped.set()
         self._wakeups.put(None)
         self.closing_save.close()
         join_threads([self._thread])
@@ -203,11 +204,12 @@ class ExtensionHooks:
             log_callback_error(log, f"a hook of extension {extension.name}", error)
 
     def _run(self) -> None:
-        while not self._is_stopped:
+        while not self._stopped.wait(_POLL_INTERVAL_S):
             self._call_queue.fail_expired()
             self.call_due_hooks()
-            with suppress(queue.Empty):
-                self._wakeups.get(timeout=_POLL_INTERVAL_S if self._is_busy() else _IDLE_INTERVAL_S)
+            if not self._is_busy():
+                with suppress(queue.Empty):
+                    self._wakeups.get(timeout=_IDLE_INTERVAL_S)
 
     def _is_busy(self) -> bool:
         is_pending = any(self._is_restore_pending(each.name) for each in self._extensions)

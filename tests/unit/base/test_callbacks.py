@@ -12,6 +12,7 @@ import pytest
 
 from heroctl_core import Applied, Client, ControlPlane, Extension, NotApplied, generate_key_file
 from heroctl_core.base.callbacks import GuardedFuture
+from heroctl_core.errors import PartialCopy
 from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 
@@ -77,3 +78,5 @@ def test_node_survives_hooks_and_the_callback_of_a_future(
         cp.settings.put("a", 2)
         with ThreadPoolExecutor() as pool, pytest.raises(NotApplied, match="before_save"):
             pool.submit(cp.snapshot.save, tmp_path / "now.tar.gz").result()
+        with pytest.raises(PartialCopy, match="before_save failed: SystemExit"):
+            cp.close()
