@@ -129,12 +129,12 @@ def compute_rows_digest(db: sqlite3.Connection) -> str:
     return compute_digest(b"".join(content for (content,) in rows))
 
 
-def compute_database_digest(data: bytes | bytearray) -> str:
+def compute_database_digest(data: bytes | memoryview) -> str:
     """Return the name of the rows in the bytes of a database, or "damaged"."""
     with closing(sqlite3.connect(":memory:")) as db:
         try:
             # These two bytes turn off WAL mode, in which a database does not open in memory.
-            db.deserialize(data[:18] + b"\x01\x01" + data[20:])
+            db.deserialize(b"".join((data[:18], b"\x01\x01", data[20:])))
             is_intact = db.execute("pragma integrity_check").fetchall() == [("ok",)]
             return compute_rows_digest(db) if is_intact else "damaged"
         except sqlite3.DatabaseError:

@@ -96,9 +96,9 @@ class SqliteService:
             self._db = sqlite3.connect(uri, uri=True, timeout=DEADLINE_S, check_same_thread=False)
         return self._db
 
-    def _save(self, *arguments: object) -> bytearray:
+    def _save(self, *arguments: object) -> memoryview:
         with self.lock:  # SQLite does not allow a file to be deleted while it is in use.
-            data: bytearray = self._read_file(*arguments)
+            data: memoryview = self._read_file(*arguments)
         self._visit(TrapPoint.SERIALIZE)
         self._faults.record(EventKind.SERIALIZED, compute_database_digest(data))
         return data
