@@ -41,6 +41,14 @@ class CopyWriter:
         """Return the head like `read_head`, or None if the copy is marked as outdated."""
         return self.read_head() if self._get_row(saved_copy.OUTDATED) is None else None
 
+    def read_data(self) -> bytes | None:
+        """Return the copy in this node's state, or None if there is no complete one."""
+        while (head := self.read_head()) is not None:
+            chunks = [chunk for key in head.chunks if (chunk := self._get_row(key)) is not None]
+            if self.read_head() == head:  # Otherwise a save has replaced it meanwhile.
+                return b"".join(chunks) if len(chunks) == len(head.chunks) else None
+        return None
+
     def mark_outdated(self) -> None:
         """Record that this member may have newer data than the copy, until the next save."""
         if self._get_row(saved_copy.OUTDATED) is None:

@@ -75,6 +75,9 @@ class DataAdapter(Protocol):
     def keep(self, previous: int | None, restored: int, /) -> None:
         """Note that the data now belongs to `restored`. It belonged to `previous`, if to any."""
 
+    def adopt(self, restored: int, /) -> None:
+        """Record data that the service has created, so that its loss shows. This never raises."""
+
     def close(self) -> None:
         """Release what the adapter holds open."""
 
@@ -105,7 +108,7 @@ class FunctionAdapter:
     def check_at_start(self, restored: int | None, *, has_copy: bool) -> bool:
         if restored is None or (record := self._record) is None or record.is_emptied:
             return False
-        # A member that has run 0.12.0 has no record, but its copy shows that it has had data.
+        # A member that has not saved yet has no record, but the copy shows that there is data.
         if record.read() or has_copy:
             try:
                 self._call_serialize()
@@ -147,14 +150,16 @@ class FunctionAdapter:
         if previous is None and self._record is not None:
             self._record.delete()
 
+    def adopt(self, _restored: int) -> None:
+        """Do nothing, because the start also checks a member whose cluster has a copy."""
+
     def close(self) -> None:
         """Do nothing, because nothing is open."""
 
     def _record_data(self) -> None:
-        if self._record is not None:
-            with suppress(
-                FileFault
-            ):  # A full disk must not fail a snapshot. Each save tries again.
+        # A full disk must not fail a snapshot. Each save tries again.
+        with suppress(FileFault):
+            if self._record is not None:
                 self._record.write(RecordedFile(0, 0))
 
     def _call_serialize(self) -> bytes:

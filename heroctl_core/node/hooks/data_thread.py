@@ -160,6 +160,7 @@ class DataThread:
         if (now_s := time.monotonic()) >= self._get_interval_end_s():
             self._interval_began_s = now_s
             self._is_first_interval = False
+            self.data.adopt()
             if self._node.is_leader() and self.data.may_have_changed():
                 self._is_save_wanted = True
 

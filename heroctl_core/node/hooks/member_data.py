@@ -65,10 +65,10 @@ class MemberData:
         self._runtime = runtime
         self._catalogue = catalogue
         self._data_dir = data_dir = directory.path
-        record = FileRecord(data_dir, hooks.name)
-        self._adapter = hooks._create_adapter(record, calls, directory.spool)
-        self._last_save: tuple[object, Head | None] | None = None  # The data's version and copy.
         self._writer = CopyWriter(hooks, runtime, catalogue)
+        record = FileRecord(data_dir, hooks.name)
+        self._adapter = hooks._create_adapter(record, calls, directory.spool, self._writer)
+        self._last_save: tuple[object, Head | None] | None = None  # The data's version and copy.
         self.marker = read_data_marker(data_dir, hooks.name)
         initial = choose_initial_marker(
             self.marker, on_disk=hooks._on_disk, is_node_empty=runtime.header is None
@@ -198,6 +198,12 @@ class MemberData:
             self.marker = marker
 
     # -- Saving
+
+    def adopt(self) -> None:
+        """Record data that the service has created since the start. A follower may never save."""
+        facts = self.gather_facts()
+        if facts.is_loaded and not self.is_closed:
+            self._adapter.adopt(facts.restored)
 
     def may_have_changed(self) -> bool:
         """Check whether the data may differ from the copy, without calling a hook."""

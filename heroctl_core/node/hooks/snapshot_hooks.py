@@ -14,6 +14,7 @@ from ...state.saved_copy import apply_call
 
 if TYPE_CHECKING:
     from .calls import HookCalls
+    from .copy_writer import CopyWriter
     from .data_adapter import DataAdapter
     from .file_record import FileRecord
     from .sqlite.file import SqliteFile
@@ -91,7 +92,9 @@ class SnapshotHooks(Extension):
         """
         return _SqliteHooks(name, path, same_on_every_member=same_on_every_member)
 
-    def _create_adapter(self, record: FileRecord, calls: HookCalls, _spool: Path) -> DataAdapter:
+    def _create_adapter(
+        self, record: FileRecord, calls: HookCalls, _spool: Path, _copy: CopyWriter
+    ) -> DataAdapter:
         from .data_adapter import FunctionAdapter
 
         return FunctionAdapter(
@@ -118,10 +121,12 @@ class _SqliteHooks(SnapshotHooks):
         self._set_flags(on_disk=True, same_on_every_member=same_on_every_member)
         vars(self).update(_file=SqliteFile(_parse_database_path(name, path)))
 
-    def _create_adapter(self, record: FileRecord, calls: HookCalls, spool: Path) -> DataAdapter:
+    def _create_adapter(
+        self, record: FileRecord, calls: HookCalls, spool: Path, copy: CopyWriter
+    ) -> DataAdapter:
         from .sqlite.adapter import SqliteAdapter
 
-        return SqliteAdapter(self.name, self._file, record, calls, spool)
+        return SqliteAdapter(self.name, self._file, record, calls, spool, copy.read_data)
 
     def _is_known_lost(self, record: FileRecord) -> bool:
         from .sqlite.adapter import is_lost

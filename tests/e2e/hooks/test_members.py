@@ -13,6 +13,7 @@ import pytest
 from heroctl_core import ControlPlane, SnapshotHooks, UsageError, restore
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.errors import PartialCopy
+from heroctl_core.node.hooks import data_thread
 from heroctl_core.testing import LocalCluster
 from tests.harness.forked import run_command
 from tests.harness.polling import DEADLINE_S, wait
@@ -186,3 +187,23 @@ def test_nodes_of_a_test_cluster_share_one_file(tmp_path):
         cluster.nodes[0].snapshot.restore("a.tar.gz", confirm_cluster=node.config.cluster.name)
         wait(lambda: all(node.status().is_ready for node in cluster.nodes))
         assert shop.orders == "a"
+
+
+@pytest.mark.parametrize("has_interval_ended", [False, True])
+def test_follower_that_has_never_saved_does_not_save_a_recreated_file(
+    members, monkeypatch, has_interval_ended
+):
+    if has_interval_ended:
+        monkeypatch.setattr(data_thread, "SAVE_EVERY_MIN_S", 0.2)
+    for number, shop in enumerate(members.shops):
+        shop.hooks = SnapshotHooks.sqlite("shop", f"{number}.db", same_on_every_member=True)
+    members.form()
+    roles = {node.status().raft.role: number for number, node in members.nodes.items()}
+    members.nodes[roles["leader"]].snapshot.save(io.BytesIO())
+    number = roles["follower"]
+    if has_interval_ended:
+        wait(Path(f"n{number}/hooks/file-shop").exists)
+    Path(f"{number}.db").unlink()
+    assert members.shops[number].orders == ""
+    with pytest.raises(PartialCopy, match="not the file" if has_interval_ended else "has no rows"):
+        members.nodes[number].snapshot.save(io.BytesIO())

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import io
 import logging
+import multiprocessing
 import os
 import shutil
 import sqlite3
 import subprocess
 import sys
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -20,6 +23,7 @@ from heroctl_core.errors import PartialCopy
 from heroctl_core.node.hooks import data_thread
 from heroctl_core.node.hooks.member_data import MemberData
 from heroctl_core.node.hooks.sqlite import file as sqlite_file
+from heroctl_core.node.hooks.sqlite import statements
 from heroctl_core.node.restores import lifecycle
 from heroctl_core.state import saved_copy
 from tests.harness.hook_node import (
@@ -70,6 +74,11 @@ def replace_with_other_database(file_id):
     execute(f"pragma application_id={file_id}")
 
 
+def copy_other_database_over():
+    execute("pragma application_id=42; create table tiles (a); insert into tiles values (1)", "map")
+    shutil.copy("map", "shop.db")
+
+
 def lock():
     db = sqlite3.connect("shop.db")
     db.executescript("pragma locking_mode=exclusive; begin exclusive")
@@ -86,6 +95,7 @@ BAD_FILES = {
     "locked": (lock, "database is locked"),
     "recreated": (lambda: replace_with_other_database(0), "is not the file"),
     "foreign": (lambda: replace_with_other_database(42), "is not the file"),
+    "copied": (copy_other_database_over, "is not the file"),
     "oversized": (lambda: Shop("shop.db").add("big", 34_000_000), "but the limit is 32 MiB"),
 }
 
@@ -94,7 +104,7 @@ BAD_FILES = {
 def test_bad_file_is_named_and_the_rows_are_stored_with_the_last_good_copy(name, shop, monkeypatch):
     spoil, cause = BAD_FILES[name]
     if name == "locked":
-        monkeypatch.setattr(sqlite_file, "_BUSY_S", 0.01)
+        monkeypatch.setattr(statements, "_BUSY_S", 0.01)
     with open_shop() as cp:
         shop.add("good", 20_000)
         cp.snapshot.save(io.BytesIO())
@@ -215,6 +225,84 @@ def test_service_keeps_its_own_application_id(shop, is_set_later):
         assert (shop.orders, read_id()) == ("a", -42)
 
 
+@pytest.mark.parametrize("is_running", [False, True])
+def test_file_that_is_recreated_with_the_services_own_id_is_not_saved(shop, is_running):
+    def recreate():
+        lose()
+        assert shop.orders == ""
+        execute("pragma application_id=42")
+
+    recreate()
+    open_shop().close()
+    with open_shop() as cp:  # A service without rows restarts without a question.
+        shop.add("a")
+        cp.snapshot.save(io.BytesIO())
+        if is_running:
+            recreate()
+            assert "has no rows, but the copy of extension shop has" in save_partly(cp)
+            with pytest.raises(PartialCopy):
+                cp.close()
+    recreate()
+    with pytest.raises(NodeFault, match="has no rows") as raised:
+        open_shop()
+    follow(raised.value, "load")
+    with open_shop():
+        assert shop.orders == "a"
+        execute("delete from orders")  # This is no loss, because it is the same file.
+    open_shop().close()
+
+
+def test_damaged_copy_is_loaded_only_where_it_replaces_no_rows(shop, monkeypatch):
+    with open_node(shop.hooks) as cp:
+        shop.add("a")
+        cp.snapshot.save("good.tar.gz")
+        overwrite(4096, 4096)
+        cp.snapshot.save("bad.tar.gz")
+        cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
+    restore("bad.tar.gz", data_dir="state", key_file="key", confirm_cluster="heroctl")
+    with open_shop(wait_s=0) as cp:
+        assert "move the file away" in wait(lambda: list_alerts(cp))[0].text
+        assert shop.orders == "a"
+        lose()
+        wait(lambda: cp.status().is_ready)
+        with pytest.raises(PartialCopy, match="is damaged"):
+            cp.close()
+
+
+def test_write_ahead_log_of_a_missing_file_is_kept(shop):
+    with open_shop():
+        shop.add("a")
+    os.rename("shop.db", "moved.db")
+    Path("shop.db-wal").write_bytes(b"newer rows")
+    open_shop().close()
+    (kept,) = Path("state/hooks/replaced-shop").glob("*-wal")
+    assert kept.read_bytes() == b"newer rows" and shop.orders == "a"
+
+
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
+def test_child_that_is_forked_during_a_save_can_write(shop, monkeypatch):
+    copy_pages, is_copying = sqlite_file.copy_pages, threading.Event()
+    forks = []
+
+    def copy_until_a_fork_is_due(source, target):
+        source.executescript("begin; select * from orders")
+        is_copying.set()
+        wait(lambda: forks)
+        copy_pages(source, target)
+
+    shop.add("a")
+    execute("pragma journal_mode=delete")
+    monkeypatch.setattr(sqlite_file, "copy_pages", copy_until_a_fork_is_due)
+    with ThreadPoolExecutor() as pool:
+        reading = pool.submit(sqlite_file.SqliteFile(Path("shop.db").absolute()).read, Path())
+        wait(is_copying.is_set)
+        child = multiprocessing.get_context("fork").Process(target=shop.add, args=["child"])
+        forks.append(child)
+        child.start()
+        child.join()
+    assert reading.result() and shop.orders == "a child"
+
+
 def test_restore_without_a_copy_does_not_adopt_another_file(shop):
     with open_node(SnapshotHooks("other", serialize=bytes, deserialize=len, on_disk=False)) as cp:
         cp.snapshot.save("none.tar.gz")
@@ -231,7 +319,7 @@ def test_rows_that_are_committed_while_a_load_waits_are_kept(shop, monkeypatch):
         cp.snapshot.save("a.tar.gz")
         db.execute("insert into orders values ('late', null)")
         with monkeypatch.context() as patch:
-            patch.setattr(sqlite_file, "_BUSY_S", 0.01)
+            patch.setattr(statements, "_BUSY_S", 0.01)
             patch.setattr(lifecycle, "_SERVING_TIMEOUT_S", 0.01)
             with pytest.raises(PartialCopy, match="the rows are restored, but extension shop"):
                 cp.snapshot.restore("a.tar.gz", confirm_cluster="heroctl")

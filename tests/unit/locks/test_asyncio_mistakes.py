@@ -155,6 +155,7 @@ def test_async_hooks_run_and_can_fail(tmp_path: Path) -> None:
         with pytest.raises(NotApplied, match="no database"):
             cp.snapshot.save(io.BytesIO())
         calls.remove("fail")  # A closing node calls the hook again.
+    calls.append("fail")
     (tmp_path / "hooks").mkdir()
     extension = Extension("t", lambda *_: {}, after_restore=lambda: record("restored"))
     RestoreHooks(tmp_path, "node", [extension]).call_due(7)

@@ -3,7 +3,9 @@
 The member writes a random application id into the file's header, and records it. The id survives
 migrations and `VACUUM INTO`. A recreated file has none, and one from an image has another
 machine's. A marker table would not survive Alembic, which drops the tables that it does not know.
-A service that has its own id keeps it, and the member records that one.
+
+A service that has its own id keeps it. That id proves less, because the service also gives it to a
+recreated file. Such a file, like one without an id yet, is refused if only the copy has rows.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from ....errors import FileFault, NodeFault
 from ..calls import HookCalls
 from ..data_adapter import HookFailed, NotCreated, PresentData
 from ..file_record import FileRecord, RecordedFile
-from .file import FileDamaged, FileMissing, SqliteFile, get_id, is_service_id
+from .file import FileDamaged, FileMissing, SqliteFile, get_id, is_copy_empty, is_service_id
 
 if TYPE_CHECKING:
     import sqlite3
@@ -44,28 +46,37 @@ class SqliteAdapter:
     is_load_atomic = True
 
     def __init__(
-        self, name: str, file: SqliteFile, record: FileRecord, calls: HookCalls, spool: Path
+        self,
+        name: str,
+        file: SqliteFile,
+        record: FileRecord,
+        calls: HookCalls,
+        spool: Path,
+        read_copy: Callable[[], bytes | None],
     ) -> None:
         self._name = name
         self._file = file
         self._record = record
         self._calls = calls
         self._spool = spool
-        # The file that last had the recorded id. Its idle connection keeps the inode from being
-        # reused for another file.
+        self._read_copy = read_copy
+        # The file that was last accepted. Its idle connection keeps the inode from being reused.
         self._inode: tuple[int, int] | None = None
         self._connection: sqlite3.Connection | None = None
+        self._tables: set[str] = set()
 
     def check_at_start(self, restored: int | None, **_: bool) -> bool:
-        if self._read_recorded_id(restored) is None:
+        if (recorded_id := self._read_recorded_id(restored)) is None:
             if not self._record.is_emptied and self._file.is_known_empty():
                 return True  # If there is no copy, the member keeps the file.
             if restored is not None:
-                self._adopt(restored)
+                self.adopt(restored)
             return False
         if not is_lost(self._file, self._record):
+            if is_service_id(recorded_id) and self._may_be_recreated():
+                raise NodeFault(self._describe_empty_file(), hint=self._record.choices)
             with suppress(HookFailed):
-                self._remember_inode()
+                self._accept_file()
             return False
         if not self._file.is_known_empty():  # Its rows may be the owner's own dump.
             raise NodeFault(self._describe_other_file(), hint=self._record.choices)
@@ -86,20 +97,23 @@ class SqliteAdapter:
             raise HookFailed(f"{error}; {self._record.load_advice}") from None
 
     def _read_own_file(self, restored: int) -> memoryview:
-        if (recorded_id := self._read_recorded_id(restored)) is None:
-            recorded_id = self._adopt(restored)
+        self.adopt(restored)
+        recorded_id = self._read_recorded_id(restored)
         data = self._file.read(self._spool)
         # The id comes from these bytes, because the file can be replaced at any time.
         if recorded_id not in (None, file_id := get_id(data)):
-            is_set_in_place = is_service_id(file_id) and self._file.read_inode() == self._inode
-            if not is_set_in_place:
+            if not (is_service_id(file_id) and self._is_accepted_file()):
                 raise HookFailed(f"{self._describe_other_file()}; {self._record.choices}")
-            self._record.write(RecordedFile(file_id, restored))
-        self._remember_inode()
+            self._record.write(RecordedFile(file_id, restored))  # The service has set its own.
+        elif (recorded_id is None or is_service_id(file_id)) and self._may_be_recreated():
+            raise HookFailed(f"{self._describe_empty_file()}; {self._record.choices}")
+        self._accept_file()
         return data
 
     def read_present(self) -> PresentData | None:
         def read() -> PresentData | None:
+            if not self._file.path.exists():  # Creating it would delete its write-ahead log.
+                return PresentData(b"", wal) if (wal := self._file.read_wal()) else None
             return None if self._file.is_known_empty() else self._file.read_unchecked(self._spool)
 
         return self._run("the load", read)
@@ -112,14 +126,30 @@ class SqliteAdapter:
             file_id = recorded.file_id if is_reusable else self._file.new_id
         self._run("the load", lambda: self._file.write(data, file_id, self._spool))
         self._record.write(RecordedFile(file_id, restored))
-        self._remember_inode()
+        with suppress(HookFailed):  # The next save reports a copy that was damaged.
+            self._accept_file()
 
     def keep(self, previous: int | None, restored: int) -> None:
         if (recorded_id := self._read_recorded_id(previous)) is None:
             self._record.delete()
-            self._adopt(restored)
+            self.adopt(restored)
         else:
             self._record.write(RecordedFile(recorded_id, restored))
+
+    def adopt(self, restored: int) -> None:
+        # If the file is missing, locked or has no schema, each save and interval tries again.
+        with suppress(HookFailed, FileFault):
+            if self._read_recorded_id(restored) is not None:
+                return
+            file_id = self._file.read_id()
+            if self._may_be_recreated():
+                return
+            if not is_service_id(file_id):  # One that is there may be from a developer's machine.
+                file_id = self._file.new_id
+                if not self._file.write_id(file_id):
+                    return
+            self._record.write(RecordedFile(file_id, restored))
+            self._accept_file()
 
     def close(self) -> None:
         if self._connection is not None:
@@ -131,26 +161,28 @@ class SqliteAdapter:
         recorded = self._record.read()
         return (recorded.file_id or None) if recorded and recorded.restored == restored else None
 
-    def _adopt(self, restored: int) -> int | None:
-        """Make the present file the member's own, and return its id.
+    def _may_be_recreated(self) -> bool:
+        """Check whether a file that was not accepted has no rows, although the copy has some."""
+        with suppress(HookFailed):
+            if self._file.read_inode() == self._inode or self._record.is_emptied:
+                return False
+        if not self._file.is_known_empty() or (copy := self._read_copy()) is None:
+            return False
+        return not is_copy_empty(copy, self._spool)
 
-        Return None if the file is missing, locked or has no schema. Each save then tries again.
-        """
-        with suppress(HookFailed, FileFault):
-            if not is_service_id(file_id := self._file.read_id()):
-                # An id that is already there may be that of a developer's machine.
-                file_id = self._file.new_id
-                if not self._file.write_id(file_id):
-                    return None
-            self._record.write(RecordedFile(file_id, restored))
-            self._remember_inode()
-            return file_id
-        return None
+    def _is_accepted_file(self) -> bool:
+        """Check this without the id. `cp` keeps the inode, but brings other tables."""
+        is_same_inode = self._file.read_inode() == self._inode
+        return is_same_inode and not self._tables.isdisjoint(self._file.list_tables())
 
-    def _remember_inode(self) -> None:
+    def _accept_file(self) -> None:
         if (inode := self._file.read_inode()) != self._inode:
             self.close()
             self._connection, self._inode = self._file.connect(), inode
+        self._tables = {*self._file.list_tables()}
+
+    def _describe_empty_file(self) -> str:
+        return f"{self._file.path} has no rows, but the copy of extension {self._name} has"
 
     def _describe_other_file(self) -> str:
         return f"{self._file.path} is not the file that extension {self._name} had before"

@@ -16,23 +16,35 @@ import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import Final
 
 from .... import limits
-from ....base.files import create_directory
+from ....base.files import create_directory, wrap_os_errors
 from ....state.saved_copy import DATA_BYTES
 from ..data_adapter import HookFailed, PresentData
 from .free_space import HEADER_BYTES, erase_free_space
+from .statements import (
+    ATTEMPT_S,
+    connect_scratch,
+    copy_pages,
+    create_scratch_path,
+    execute,
+    find_other_library,
+    fork_lock,
+    get_code,
+    get_page_bytes,
+    is_damage,
+    query,
+    require_durable_commits,
+    vacuum_into,
+)
 
-_BUSY_S: Final = 4.0  # A save may wait twice, and a closing node gives it ten seconds.
 _SETTLED_NS: Final = 10 * 10**9  # A newer modification time may not reflect every write yet.
 _COMPACTED_BYTES_MAX: Final = 4 * DATA_BYTES  # More pages in use would not compact to the limit.
 _ID: Final = slice(68, 72)
 # The upper twelve bits of every application id that HeroCtl chooses. Other programs' ids are mostly
 # small numbers or four letters.
 _ID_PREFIX: Final = 0x1D7
-
 _descriptors: Final[dict[tuple[int, int], int]] = {}  # By device and inode. They are never closed.
 
 
@@ -61,16 +73,16 @@ class SqliteFile:
 
     def read(self, spool: Path) -> memoryview:
         """Return a checked copy without the remains of deleted rows. `spool` is scratch space."""
-        with self._explain_errors("saved"), _create_scratch_path(spool) as path:
-            with closing(self.connect()) as source:
-                if _query(source, "pragma page_count") * _get_page_bytes(source) > DATA_BYTES:
+        with self._explain_errors("saved"), create_scratch_path(spool) as path:
+            with self._open() as source:
+                if query(source, "pragma page_count") * get_page_bytes(source) > DATA_BYTES:
                     self._compact(source, path)
                 else:
-                    with closing(_connect_scratch(path)) as copy:
-                        _copy(source, copy)
+                    with closing(connect_scratch(path)) as copy:
+                        copy_pages(source, copy)
             if (size_bytes := path.stat().st_size) > DATA_BYTES:
                 raise self._build_size_error(size_bytes)
-            with closing(_connect_scratch(path)) as copy:
+            with closing(connect_scratch(path)) as copy:
                 self._check(copy)
                 roots = copy.execute("select rootpage from sqlite_master where rootpage").fetchall()
             # A bytearray would hold the GIL while it is zeroed, and so delay the service's writers.
@@ -84,14 +96,14 @@ class SqliteFile:
         return data
 
     def _compact(self, source: sqlite3.Connection, path: Path) -> None:
-        pages = _query(source, "pragma page_count") - _query(source, "pragma freelist_count")
-        if (used_bytes := pages * _get_page_bytes(source)) > _COMPACTED_BYTES_MAX:
+        pages = query(source, "pragma page_count") - query(source, "pragma freelist_count")
+        if (used_bytes := pages * get_page_bytes(source)) > _COMPACTED_BYTES_MAX:
             raise self._build_size_error(used_bytes)
         self._check(source)  # Compacting would hide the damage, but not its lost rows.
         try:
-            _vacuum_into(source, path)
+            vacuum_into(source, path)
         except sqlite3.OperationalError as error:
-            if _get_code(error) != sqlite3.SQLITE_ERROR:
+            if get_code(error) != sqlite3.SQLITE_ERROR:
                 raise
             limit = f"the limit of {DATA_BYTES // limits.MIB} MiB"
             problem = f"{self.path} is above {limit}, and only the service can VACUUM it: {error}"
@@ -104,14 +116,15 @@ class SqliteFile:
     def _check(self, db: sqlite3.Connection) -> None:
         db.execute("pragma ignore_check_constraints=on")  # They may call the service's functions.
         try:
-            result = _query(db, "pragma quick_check(1)")
+            result = query(db, "pragma quick_check(1)")
         except sqlite3.OperationalError as error:
             # If the schema needs a collation or function of the service, `erase_free_space` is the
             # only check.
-            if _get_code(error) != sqlite3.SQLITE_ERROR:
+            if get_code(error) != sqlite3.SQLITE_ERROR:
                 raise
             return
-        if result != "ok":
+        # A full-text index is checked last, and the service may let it lag behind its table.
+        if result != "ok" and "inverted index" not in result:
             raise FileDamaged(f"{self.path} is damaged: {result.splitlines()[-1]}")
 
     def read_unchecked(self, spool: Path) -> PresentData:
@@ -119,82 +132,105 @@ class SqliteFile:
         with (
             suppress(FileDamaged),
             self._explain_errors("kept"),
-            _create_scratch_path(spool) as path,
+            create_scratch_path(spool) as path,
         ):
-            with closing(self.connect()) as source, closing(_connect_scratch(path)) as copy:
-                _copy(source, copy)
+            with self._open() as source, closing(connect_scratch(path)) as copy:
+                copy_pages(source, copy)
             return PresentData(path.read_bytes())
         with self._explain_errors("kept"):
-            wal = self._get_wal_path()  # SQLite holds no lock on this file.
             data = os.pread(self._open_raw(), self.path.stat().st_size, 0)
-            return PresentData(data, wal.read_bytes() if wal.exists() else b"")
+        return PresentData(data, self.read_wal())
+
+    def read_wal(self) -> bytes:
+        """Return the write-ahead log, if there is one. SQLite holds no lock on that file."""
+        path = self._get_wal_path()
+        with self._explain_errors("kept"):
+            return path.read_bytes() if path.exists() else b""
 
     # -- Replacing
 
     def write(self, data: bytes, file_id: int, spool: Path) -> None:
         """Durably replace the contents and the application id, in one transaction."""
         create_directory(self.path.parent)
-        with self._explain_errors("loaded"), _create_scratch_path(spool) as path:
+        with self._explain_errors("loaded"), create_scratch_path(spool) as path:
             path.write_bytes(data)
-            with closing(_connect_scratch(path)) as source:
-                try:
-                    source.execute(f"pragma application_id={file_id}")
-                except sqlite3.DatabaseError as error:
-                    if not _is_damage(error):
-                        raise
-                    problem = f"{self.path} cannot be loaded, because the saved copy is unusable"
-                    raise HookFailed(f"{problem}: {error}") from None
+            with closing(connect_scratch(path)) as source:
+                self._prepare_copy(source, file_id)
                 try:
                     self._write_from(source, path)
                 except sqlite3.DatabaseError as error:
-                    if not _is_damage(error):
+                    if not is_damage(error):
                         raise
                     os.pwrite(self._open_raw(), _build_blank_header(data), 0)
                     self._write_from(source, path)
 
+    def _prepare_copy(self, copy: sqlite3.Connection, file_id: int) -> None:
+        """Set the id of a copy, and refuse a damaged one if it would replace rows.
+
+        Other hooks may have saved it. Where there is no other data, its rows may still be salvaged.
+        """
+        is_database = False
+        try:
+            with self._explain_errors("loaded"):
+                copy.execute(f"pragma application_id={file_id}")
+                is_database = True
+                self._check(copy)
+        except FileDamaged:
+            problem = f"{self.path} cannot be loaded, because the saved copy is"
+            if not is_database:
+                raise HookFailed(f"{problem} not a database; restore another backup") from None
+            if not self.is_known_empty():
+                advice = "restore another backup, or move the file away to load it anyway"
+                raise HookFailed(f"{problem} damaged; {advice}") from None
+
     def _write_from(self, source: sqlite3.Connection, source_path: Path) -> None:
-        with closing(sqlite3.connect(self.path, timeout=_BUSY_S, isolation_level=None)) as target:
-            _require_durable_commits(target)
+        with self._open(mode="rwc") as target:
+            require_durable_commits(target)
             try:
-                _copy(source, target)
+                copy_pages(source, target)
             except sqlite3.OperationalError as error:
-                page_bytes = _get_page_bytes(target)
-                is_refused = _get_code(error) == sqlite3.SQLITE_READONLY
-                if not is_refused or page_bytes == _get_page_bytes(source):
+                page_bytes = get_page_bytes(target)
+                is_refused = get_code(error) == sqlite3.SQLITE_READONLY
+                if not is_refused or page_bytes == get_page_bytes(source):
                     raise
                 # A file in WAL mode cannot change its page size, so the copy must.
                 source.executescript(f"pragma journal_mode=off; pragma page_size={page_bytes}")
-                _vacuum_into(source, converted_path := source_path.with_name("converted"))
-                with closing(_connect_scratch(converted_path)) as converted:
-                    _copy(converted, target)
+                vacuum_into(source, converted_path := source_path.with_name("converted"))
+                with closing(connect_scratch(converted_path)) as converted:
+                    copy_pages(converted, target)
 
     # -- Identifying
 
     def read_id(self) -> int:
         """Return the application id."""
-        with self._explain_errors("read"), closing(self.connect()) as db:
-            return int(_query(db, "pragma application_id"))
+        with self._explain_errors("read"), self._open() as db:
+            return int(query(db, "pragma application_id"))
 
     def write_id(self, file_id: int) -> bool:
         """Durably set the application id. Return False if the file has no schema yet.
 
         The first write fixes the page size, which the service may still want to choose.
         """
-        with self._explain_errors("given an application_id"), closing(self.connect()) as db:
-            if not _query(db, "select count(*) from sqlite_master"):
+        with self._explain_errors("given an application_id"), self._open() as db:
+            if not query(db, "select count(*) from sqlite_master"):
                 return False
-            _require_durable_commits(db)
-            db.execute(f"pragma application_id={file_id}")
+            require_durable_commits(db)
+            execute(db, f"pragma application_id={file_id}")
             return True
+
+    def list_tables(self) -> list[str]:
+        """Return the names of the tables that have pages."""
+        with self._explain_errors("read"), self._open() as db:
+            sql = "select name from sqlite_master where type = 'table' and rootpage"
+            return [name for (name,) in execute(db, sql)]
 
     def is_known_empty(self) -> bool:
         """Check whether the file is missing or has no rows. An unreadable file may have some."""
         try:
-            with self._explain_errors("read"), closing(self.connect()) as db:
-                query = "select name from sqlite_master where type = 'table' and rootpage"
-                names = [name.replace('"', '""') for (name,) in db.execute(query)]
-                queries = (f'select exists (select 1 from "{name}")' for name in names)  # noqa: S608
-                return not any(_query(db, query) for query in queries)
+            names = [name.replace('"', '""') for name in self.list_tables()]
+            queries = (f'select exists (select 1 from "{name}")' for name in names)  # noqa: S608
+            with self._explain_errors("read"), self._open() as db:
+                return not any(query(db, sql) for sql in queries)
         except HookFailed as error:
             return isinstance(error, FileMissing)
 
@@ -220,13 +256,23 @@ class SqliteFile:
 
     # -- Access
 
-    def connect(self) -> sqlite3.Connection:
-        """Open the file, which must exist. The connection holds no lock until its first query."""
+    def connect(self, mode: str = "rw") -> sqlite3.Connection:
+        """Open the file, and create it in mode "rwc". No lock is held until the first query."""
         with self._explain_errors("opened"):
-            if not stat.S_ISREG(self.path.stat().st_mode):
+            if (mode == "rw" or self.path.exists()) and not stat.S_ISREG(self.path.stat().st_mode):
                 raise HookFailed(f"{self.path} is not a regular file")
-            uri = f"{self.path.as_uri()}?mode=rw"
-            return sqlite3.connect(uri, uri=True, timeout=_BUSY_S, isolation_level=None)
+            if library := find_other_library():
+                raise HookFailed(
+                    f"{self.path} cannot be opened in a process that uses {library}, whose locks "
+                    "that would break; use connect() instead of open(), or your own functions"
+                )
+            uri = f"{self.path.as_uri()}?mode={mode}"
+            return sqlite3.connect(uri, uri=True, timeout=ATTEMPT_S, isolation_level=None)
+
+    @contextmanager
+    def _open(self, mode: str = "rw") -> Iterator[sqlite3.Connection]:
+        with fork_lock, closing(self.connect(mode)) as db:
+            yield db
 
     def _get_wal_path(self) -> Path:
         return Path(f"{os.path.realpath(self.path)}-wal")
@@ -245,7 +291,7 @@ class SqliteFile:
                 raise FileMissing(f"{self.path} does not exist") from None
             raise HookFailed(f"{self.path} cannot be {verb}: {error}") from None
         except sqlite3.Error as error:
-            if _is_damage(error):
+            if is_damage(error):
                 raise FileDamaged(f"{self.path} is damaged: {error}") from None
             raise HookFailed(f"{self.path} cannot be {verb}: {error}") from None
 
@@ -255,48 +301,16 @@ def get_id(data: bytes | memoryview) -> int:
     return int.from_bytes(data[_ID], signed=True)
 
 
+def is_copy_empty(data: bytes, spool: Path) -> bool:
+    """Check whether the bytes of a database are known to have no rows."""
+    with wrap_os_errors(spool), create_scratch_path(spool) as path:
+        path.write_bytes(data)
+        return SqliteFile(path.absolute()).is_known_empty()
+
+
 def is_service_id(file_id: int) -> bool:
     """Check whether another program than HeroCtl has set this application id."""
     return file_id != 0 and file_id >> 20 != _ID_PREFIX
-
-
-@contextmanager
-def _create_scratch_path(spool: Path) -> Iterator[Path]:
-    with TemporaryDirectory(prefix="sqlite-", dir=spool) as directory:
-        yield Path(directory, "copy")
-
-
-def _connect_scratch(path: Path) -> sqlite3.Connection:
-    """Open a private file, which needs no shared memory, journal or sync."""
-    db = sqlite3.connect(path, isolation_level=None)
-    db.execute("pragma locking_mode=exclusive")
-    with suppress(sqlite3.DatabaseError):  # Its next statement reports a damaged file.
-        db.execute("pragma synchronous=off")
-    return db
-
-
-def _require_durable_commits(db: sqlite3.Connection) -> None:
-    """Also sync the removal of a rollback journal, which would otherwise undo the last commit."""
-    try:
-        db.execute("pragma synchronous=extra")
-    except sqlite3.DatabaseError as error:  # This reads the schema, which a load may be repairing.
-        if not _is_damage(error):
-            raise
-
-
-def _copy(source: sqlite3.Connection, target: sqlite3.Connection) -> None:
-    """Copy all pages in one transaction."""
-
-    def stop_if_locked(status: int, *_: int) -> None:  # Python would otherwise retry forever.
-        if status & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-            raise TimeoutError("database is locked")
-
-    source.backup(target, progress=stop_if_locked)
-
-
-def _vacuum_into(source: sqlite3.Connection, path: Path) -> None:
-    # Unlike a plain VACUUM, this keeps the rowids.
-    source.execute("vacuum into ?", (str(path),))
 
 
 def _build_blank_header(data: bytes) -> bytes:
@@ -306,20 +320,3 @@ def _build_blank_header(data: bytes) -> bytes:
     """
     counter = b"\x01" + os.urandom(3)
     return data[:24] + counter + bytes(4) + data[32:40] + counter + data[44:HEADER_BYTES]
-
-
-def _query(db: sqlite3.Connection, sql: str) -> Any:
-    return db.execute(sql).fetchall()[0][0]
-
-
-def _get_page_bytes(db: sqlite3.Connection) -> int:
-    return int(_query(db, "pragma page_size"))
-
-
-def _get_code(error: sqlite3.Error) -> int:
-    """Return the primary result code. An error of Python's own has none."""
-    return int(getattr(error, "sqlite_errorcode", 0)) & 0xFF
-
-
-def _is_damage(error: sqlite3.Error) -> bool:
-    return _get_code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
@@ -112,7 +114,7 @@ def test_only_a_file_above_the_limit_is_compacted(tmp_path, spool, monkeypatch):
 def test_copy_that_is_not_a_database_changes_nothing(tmp_path, spool):
     file = SqliteFile(tmp_path / "db")
     with connect(file.path, f"create table t (a); {FILL}") as db:
-        with pytest.raises(HookFailed, match="the saved copy is unusable"):
+        with pytest.raises(HookFailed, match="the saved copy is not a database"):
             file.write(b'{"json": true}' * 100, 1, spool)
         assert len(list_rows(db)) == 3
 
@@ -142,3 +144,20 @@ def test_path_must_name_a_file(path):
 
 def test_path_may_start_with_the_home_directory():
     assert SnapshotHooks.sqlite("shop", "~/db")._file.path == Path.home() / "db"
+
+
+def test_full_text_index_may_lag_behind_its_table(tmp_path, spool):
+    file = SqliteFile(tmp_path / "db")
+    script = f"create table t (a); create virtual table i using fts4(a, content='t'); {FILL}"
+    with connect(file.path, script):
+        assert b"tea" in bytes(file.read(spool))
+
+
+def test_file_is_not_opened_beside_another_sqlite_library(tmp_path, spool, monkeypatch):
+    file = SqliteFile(tmp_path / "db")
+    file.path.touch()
+    monkeypatch.setitem(sys.modules, "pysqlite3", sqlite3)  # Some programs swap the modules.
+    assert file.read(spool)
+    monkeypatch.setitem(sys.modules, "apsw", ModuleType("apsw"))
+    with pytest.raises(HookFailed, match="a process that uses apsw"):
+        file.read(spool)
