@@ -32,7 +32,8 @@ class FileRecord:
     def load_advice(self) -> str:
         """The steps that replace the present data with the copy."""
         command = f"truncate -s 0 {shell_quote(str(self._marker))}"
-        return f"to load the saved copy, run `{command}` and restart the service"
+        goal = "to load the saved copy and set the present data aside"
+        return f"{goal}, run `{command}` and restart the service"
 
     @property
     def choices(self) -> str:

@@ -412,3 +412,12 @@ def test_relative_path_is_fixed_when_the_hooks_are_made(shop):
         cp.snapshot.save("../a.tar.gz")
     os.chdir("..")
     assert read_orders("a.tar.gz") == "a" and not os.listdir("backups")
+
+
+def test_files_in_two_working_directories_are_not_saved_in_turns(shop):
+    with open_shop():
+        shop.add("a")
+    open_node(SnapshotHooks.sqlite("shop", "cron/shop.db")).close()
+    assert Shop("cron/shop.db").orders == "a"
+    with pytest.raises(NodeFault, match="is not the file"):
+        open_shop()

@@ -94,6 +94,8 @@ class SqliteAdapter:
                 raise NotCreated(str(error)) from None
             raise HookFailed(f"{error}; put it back, or restart to load the saved copy") from None
         except FileDamaged as error:
+            if self._read_copy() is None:
+                raise
             raise HookFailed(f"{error}; {self._record.load_advice}") from None
 
     def _read_own_file(self, restored: int) -> memoryview:
@@ -119,15 +121,24 @@ class SqliteAdapter:
         return self._run("the load", read)
 
     def deserialize(self, data: bytes, restored: int) -> None:
-        # The member keeps its id, so that it still recognizes the files that its loads replaced.
         if not is_service_id(file_id := get_id(data)):
-            recorded = self._record.read() or RecordedFile(0, 0)
-            is_reusable = recorded.file_id and not is_service_id(recorded.file_id)
-            file_id = recorded.file_id if is_reusable else self._file.new_id
+            file_id = self._choose_id_for_load()
         self._run("the load", lambda: self._file.write(data, file_id, self._spool))
         self._record.write(RecordedFile(file_id, restored))
         with suppress(HookFailed):  # The next save reports a copy that was damaged.
             self._accept_file()
+
+    def _choose_id_for_load(self) -> int:
+        """Keep the id of the member's own file, so that it still recognizes the replaced data.
+
+        A lost file may turn up again, for example in another working directory. The two then differ
+        in their ids, so that neither is saved in place of the other.
+        """
+        recorded_id = (self._record.read() or RecordedFile(0, 0)).file_id
+        is_own = recorded_id and not is_service_id(recorded_id)
+        return (
+            recorded_id if is_own and not is_lost(self._file, self._record) else self._file.new_id
+        )
 
     def keep(self, previous: int | None, restored: int) -> None:
         if (recorded_id := self._read_recorded_id(previous)) is None:

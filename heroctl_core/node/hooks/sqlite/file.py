@@ -111,7 +111,8 @@ class SqliteFile:
 
     def _build_size_error(self, size_bytes: int) -> HookFailed:
         limit = f"{DATA_BYTES // limits.MIB} MiB"
-        return HookFailed(f"{self.path} has {size_bytes} bytes of data, but the limit is {limit}")
+        problem = f"{self.path} has {size_bytes} bytes of data, but the limit is {limit}"
+        return HookFailed(f"{problem}; delete rows, or move them to another file")
 
     def _check(self, db: sqlite3.Connection) -> None:
         db.execute("pragma ignore_check_constraints=on")  # They may call the service's functions.
@@ -151,11 +152,11 @@ class SqliteFile:
 
     def write(self, data: bytes, file_id: int, spool: Path) -> None:
         """Durably replace the contents and the application id, in one transaction."""
-        create_directory(self.path.parent)
         with self._explain_errors("loaded"), create_scratch_path(spool) as path:
             path.write_bytes(data)
             with closing(connect_scratch(path)) as source:
                 self._prepare_copy(source, file_id)
+                self._create_if_missing()
                 try:
                     self._write_from(source, path)
                 except sqlite3.DatabaseError as error:
@@ -183,8 +184,15 @@ class SqliteFile:
                 advice = "restore another backup, or move the file away to load it anyway"
                 raise HookFailed(f"{problem} damaged; {advice}") from None
 
+    def _create_if_missing(self) -> None:
+        """Create a private file, because the copy does not say who could read the lost one."""
+        path = Path(os.path.realpath(self.path))
+        create_directory(path.parent)
+        with suppress(FileExistsError):
+            path.touch(0o600, exist_ok=False)
+
     def _write_from(self, source: sqlite3.Connection, source_path: Path) -> None:
-        with self._open(mode="rwc") as target:
+        with self._open() as target:
             require_durable_commits(target)
             try:
                 copy_pages(source, target)
@@ -219,10 +227,14 @@ class SqliteFile:
             return True
 
     def list_tables(self) -> list[str]:
-        """Return the names of the tables that have pages."""
+        """Return the names of the service's tables.
+
+        The shadow tables of a full-text index are left out, because even an empty index has rows.
+        """
         with self._explain_errors("read"), self._open() as db:
-            sql = "select name from sqlite_master where type = 'table' and rootpage"
-            return [name for (name,) in execute(db, sql)]
+            shadows = {row[1] for row in execute(db, "pragma table_list") if row[2] == "shadow"}
+            tables = execute(db, "select name from sqlite_master where type = 'table'")
+        return [name for (name,) in tables if name not in shadows]
 
     def is_known_empty(self) -> bool:
         """Check whether the file is missing or has no rows. An unreadable file may have some."""
@@ -256,22 +268,22 @@ class SqliteFile:
 
     # -- Access
 
-    def connect(self, mode: str = "rw") -> sqlite3.Connection:
-        """Open the file, and create it in mode "rwc". No lock is held until the first query."""
+    def connect(self) -> sqlite3.Connection:
+        """Open the file, which must exist. No lock is held until the first query."""
         with self._explain_errors("opened"):
-            if (mode == "rw" or self.path.exists()) and not stat.S_ISREG(self.path.stat().st_mode):
+            if not stat.S_ISREG(self.path.stat().st_mode):
                 raise HookFailed(f"{self.path} is not a regular file")
             if library := find_other_library():
                 raise HookFailed(
                     f"{self.path} cannot be opened in a process that uses {library}, whose locks "
                     "that would break; use connect() instead of open(), or your own functions"
                 )
-            uri = f"{self.path.as_uri()}?mode={mode}"
+            uri = f"{self.path.as_uri()}?mode=rw"
             return sqlite3.connect(uri, uri=True, timeout=ATTEMPT_S, isolation_level=None)
 
     @contextmanager
-    def _open(self, mode: str = "rw") -> Iterator[sqlite3.Connection]:
-        with fork_lock, closing(self.connect(mode)) as db:
+    def _open(self) -> Iterator[sqlite3.Connection]:
+        with fork_lock, closing(self.connect()) as db:
             yield db
 
     def _get_wal_path(self) -> Path:

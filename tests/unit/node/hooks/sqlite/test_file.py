@@ -128,6 +128,23 @@ def test_file_without_a_schema_keeps_its_choice_of_page_size(tmp_path, spool):
         assert db.execute("pragma page_size").fetchone() == (512,)
 
 
+def test_empty_full_text_index_has_no_rows(tmp_path):
+    file = SqliteFile(tmp_path / "db")
+    with connect(file.path, "create virtual table t using fts5(a)") as db:
+        assert file.is_known_empty()
+        db.executescript(FILL)
+        assert not file.is_known_empty()
+
+
+def test_load_creates_a_private_file_behind_a_link(tmp_path, spool):
+    with connect(tmp_path / "db", f"create table t (a); {FILL}"):
+        data = (tmp_path / "db").read_bytes()
+    (tmp_path / "link").symlink_to("new/db")
+    SqliteFile(tmp_path / "link").write(data, 1, spool)
+    with connect(tmp_path / "new/db") as db:
+        assert len(list_rows(db)) == 3 and (tmp_path / "new/db").stat().st_mode & 0o077 == 0
+
+
 def test_unreadable_file_is_not_taken_for_empty(tmp_path):
     (tmp_path / "db").write_bytes(b"not a database" * 100)
     assert not SqliteFile(tmp_path / "db").is_known_empty()
