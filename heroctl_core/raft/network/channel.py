@@ -311,7 +311,9 @@ class TlsStream(PeerStream):
             pass
         except ssl.SSLError as error:
             if not received:
-                raise _translate_tls_error(error) from error
+                if isinstance(problem := _translate_tls_error(error), ConnectionError):
+                    return b""
+                raise problem from error
         except OSError:
             return bytes(received)
         return bytes(received) or None

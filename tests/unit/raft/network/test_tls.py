@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,7 +17,7 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.crypto import pki
 from heroctl_core.raft.members.membership import CERTIFICATE_PREFIX
 from heroctl_core.raft.network.authentication import Certificate
-from heroctl_core.raft.network.channel import _translate_tls_error
+from heroctl_core.raft.network.channel import PeerStream, TlsStream, _translate_tls_error
 from heroctl_core.raft.network.credentials import PeerCredentials, TlsCredentials, TlsFiles
 from heroctl_core.raft.network.handshake import Relation
 from tests.harness.clock import ManualClock
@@ -298,3 +299,7 @@ def test_unexpected_end_of_the_stream_counts_as_a_disconnect() -> None:
     error = ssl.SSLError()
     error.reason = "UNEXPECTED_EOF_WHILE_READING"
     assert isinstance(_translate_tls_error(error), ConnectionError)
+    context = Mock()
+    context.wrap_socket.return_value.recv.side_effect = error
+    # An exception other than ValueError would stop the engine.
+    assert TlsStream(Mock(PeerStream), context, server_side=True).receive() == b""
