@@ -5,11 +5,13 @@ The node's services check the permissions.
 
 from __future__ import annotations
 
+from dataclasses import fields
 from typing import Annotated, Any, Final, get_type_hints
 
 from ..base.clock import SystemClock, format_optional_time, rfc3339
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.records.backup_records import (
+    ADDED_LATER,
     Archive,
     Pruned,
     RestoreTest,
@@ -130,7 +132,11 @@ def _build_backup_record_schema(kind: type) -> Json:
     Fields of simple types keep their type. Any other field may hold any JSON value.
     """
     simple = (int, str, bool, int | None, str | None)
-    return {name: hint if hint in simple else Any for name, hint in get_type_hints(kind).items()}
+    optional = {spec.name for spec in fields(kind) if ADDED_LATER in spec.metadata}
+    return {
+        f"{name}?" if name in optional else name: hint if hint in simple else Any
+        for name, hint in get_type_hints(kind).items()
+    }
 
 
 _HISTORY: Final = {
