@@ -90,9 +90,17 @@ def test_hanging_hook_raises_an_alert_that_names_it(hook, monkeypatch):
     # The last `before_save`, which `close` calls, must wait for `after_restore`.
     monkeypatch.setattr(save_hooks, "SETTLE_S", DEADLINE_S)
     may_return = threading.Event()
-    hooks = {"after_restore": lambda: None, hook: lambda *_: may_return.wait(DEADLINE_S)}
+    is_hanging = threading.Event()
+
+    def hang(*_):
+        is_hanging.set()
+        may_return.wait(DEADLINE_S)
+
+    hooks = {"after_restore": lambda: None, hook: hang}
 
     def save_and_restore():
+        if hook == "on_mode_change":  # It raises the alert only if it delays `after_restore`.
+            wait(is_hanging.is_set)
         cp.snapshot.save("good.tar.gz")
         cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
 

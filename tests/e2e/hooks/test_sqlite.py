@@ -25,7 +25,6 @@ from heroctl_core.node.hooks.member_data import MemberData
 from heroctl_core.node.hooks.sqlite import file as sqlite_file
 from heroctl_core.node.hooks.sqlite import statements
 from heroctl_core.node.restores import lifecycle
-from heroctl_core.state import saved_copy
 from tests.harness.hook_node import (
     follow,
     heroctl,
@@ -358,13 +357,12 @@ def test_periodic_save_is_uploaded_without_another_interval(shop, monkeypatch):
         cp.backups.flush()
         data = cp._wiring.hooks.data
         assert data._threads["shop"]._get_interval_end_s() > time.monotonic() + 3000
-        head = cp.extensions["shop"].get(saved_copy.HEAD)
-        shop.add("b")
+        shop.add("b", 50_000)
         data.get_backup_interval_s = float
         data.wake()
-        wait(lambda: cp.extensions["shop"].get(saved_copy.HEAD) != head)
-        revision = cp.revision
-        wait(lambda: min(cp.continuous_backup.position().stored.values()) >= revision)
+        wait(
+            lambda: any(f.stat().st_size > 50_000 for f in Path("backups").glob("changes/*.piece"))
+        )
 
 
 def test_periodic_save_skips_an_unchanged_file(shop, monkeypatch):
