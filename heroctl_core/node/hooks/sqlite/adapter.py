@@ -20,7 +20,15 @@ from ....errors import FileFault, NodeFault
 from ..calls import HookCalls
 from ..data_adapter import HookFailed, NotCreated, PresentData
 from ..file_record import FileRecord, RecordedFile
-from .file import FileDamaged, FileMissing, SqliteFile, get_id, is_copy_empty, is_service_id
+from .file import (
+    FileDamaged,
+    FileMissing,
+    SqliteFile,
+    get_id,
+    is_copy_empty,
+    is_equal_except_id,
+    is_service_id,
+)
 
 if TYPE_CHECKING:
     import sqlite3
@@ -116,7 +124,12 @@ class SqliteAdapter:
         def read() -> PresentData | None:
             if not self._file.path.exists():  # Creating it would delete its write-ahead log.
                 return PresentData(b"", wal) if (wal := self._file.read_wal()) else None
-            return None if self._file.is_known_empty() else self._file.read_unchecked(self._spool)
+            if self._file.is_known_empty():
+                return None
+            present = self._file.read_unchecked(self._spool)
+            # An interrupted load may have left the copy itself, with another id.
+            is_copy = not present.wal and is_equal_except_id(present.data, self._read_copy() or b"")
+            return None if is_copy else present
 
         return self._run("the load", read)
 

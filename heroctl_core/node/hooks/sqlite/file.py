@@ -313,6 +313,12 @@ def get_id(data: bytes | memoryview) -> int:
     return int.from_bytes(data[_ID], signed=True)
 
 
+def is_equal_except_id(one: bytes, other: bytes) -> bool:
+    """Check whether the bytes of two databases differ at most in their application ids."""
+    has_equal_start = len(one) == len(other) and one[: _ID.start] == other[: _ID.start]
+    return has_equal_start and other.endswith(memoryview(one)[_ID.stop :])
+
+
 def is_copy_empty(data: bytes, spool: Path) -> bool:
     """Check whether the bytes of a database are known to have no rows."""
     with wrap_os_errors(spool), create_scratch_path(spool) as path:
