@@ -193,6 +193,9 @@ backup:
 #    medium: object store
 ##     The interval in days at which self-repair downloads the recovery window to find damage.
 #    verify_every_days: 1
+##     Set this to true if the nodes may upload to the destination, but not read it. Otherwise a
+##     copy that cannot be read back counts as failed.
+#    write_only: true
 ##   The file with the cluster key, or a list of files. The first key encrypts new backups; all keys
 ##   can decrypt.
   encryption_key_file: /etc/heroctl/backup.key

@@ -12,7 +12,9 @@ from .model import AlertChannel, Storage
 from .s3_providers import ends_with_bucket, resolve_endpoint
 from .unset_variables import find_unset_variable_error
 
-_LOCAL_KEYS: Final = frozenset({"type", "name", "path", "offsite", "medium", "verify_every_days"})
+_LOCAL_KEYS: Final = frozenset(
+    {"type", "name", "path", "offsite", "medium", "verify_every_days", "write_only"}
+)
 # Other channel types need url or url_file.
 _REQUIRED_CHANNEL_KEYS: Final = {"smtp": ("server", "sender", "to")}
 _WEB_URL: Final = re.compile(r"https?://[^/?#\s]")

@@ -17,7 +17,12 @@ from .model import Config, Secret
 from .options import get_key_name, list_keys, list_option_fields
 
 # The keys that older releases do not have, with their defaults.
-_NEWER_DEFAULTS: Final = (("continuous", None), ("verify_every_days", 1), ("writes_wait", True))
+_NEWER_DEFAULTS: Final = (
+    ("continuous", None),
+    ("verify_every_days", 1),
+    ("writes_wait", True),
+    ("write_only", False),
+)
 
 
 class ConfigChange(NamedTuple):
