@@ -53,6 +53,11 @@ dry_run_option = click.option(
 revoke_tokens_option = click.option(
     "--revoke-tokens", is_flag=True, help="Revoke all restored tokens."
 )
+revive_tokens_option = click.option(
+    "--revive-tokens",
+    is_flag=True,
+    help="Also restore the tokens that were deleted or replaced after the restored state.",
+)
 paused_option = click.option(
     "--paused",
     is_flag=True,

@@ -1,4 +1,4 @@
-"""Describe the tokens that a restore makes valid again, for the terminal and the console."""
+"""Describe what a restore does to revoked tokens, for the terminal and the console."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def describe_revived_tokens(plan: PlanJson, *, brief: bool = False) -> list[str]
     if "revived" not in plan:  # An older node only counts the deleted tokens.
         return _describe_unnamed_tokens(plan)
     revoked, unknown = _split_tokens(plan)
-    lines = []
+    lines = _describe_kept_revocations(plan)
     if revoked:
         count = format_count(len(revoked), "revoked token")
         lines.append(f"the restore reactivates {count}; revoke each again once the cluster runs:")
@@ -44,7 +44,7 @@ def summarize_revived_tokens(plan: PlanJson, *, brief: bool) -> list[str]:
     if "revived" not in plan:
         return _describe_unnamed_tokens(plan)
     revoked, unknown = _split_tokens(plan)
-    lines = []
+    lines = _describe_kept_revocations(plan)
     if revoked:
         count = format_count(len(revoked), "revoked token")
         names = ", ".join(f"{token['name']} ({_REASONS[token['reason']]})" for token in revoked)
@@ -62,6 +62,16 @@ def list_revocation_steps(plan: PlanJson) -> list[str]:
         command = unknown[0]["command"] if len(unknown) == 1 else _REVOKE_ONE
         steps.append(f"to revoke a restored token: {command}")
     return steps
+
+
+def _describe_kept_revocations(plan: PlanJson) -> list[str]:
+    if not (kept := plan.get("revoked")):
+        return []
+    names = ", ".join(f"{name} ({reason})" for name, reason in kept.items())
+    lines = [f"still revoked, unless the restore has --revive-tokens: {names}"]
+    if "replaced" in kept.values():
+        lines.append(f"a replaced token has no valid secret until you run: {_REVOKE_ONE}")
+    return lines
 
 
 def _split_tokens(plan: PlanJson) -> tuple[list[RevivedTokenJson], list[RevivedTokenJson]]:

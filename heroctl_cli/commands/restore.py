@@ -82,6 +82,7 @@ if TYPE_CHECKING:
     "--expect-sha256", metavar="HEX", help="Restore only if the snapshot has this SHA-256 digest."
 )
 @restores.revoke_tokens_option
+@restores.revive_tokens_option
 @restores.paused_option
 @restores.rehearsal_option
 @old_machines.others_destroyed_option
@@ -117,6 +118,7 @@ def restore_snapshot(
     dry_run: bool,
     yes: bool,
     revoke_tokens: bool,
+    revive_tokens: bool,
     paused: bool,
     rehearsal: bool,
     others_destroyed: bool,
@@ -159,6 +161,7 @@ def restore_snapshot(
         expect_sha256=expect_sha256,
         encrypted=not unencrypted,
         revoke_tokens=revoke_tokens,
+        revive_tokens=revive_tokens,
         paused=paused,
         rehearsal=rehearsal,
         others_destroyed=others_destroyed,
@@ -277,6 +280,10 @@ def _restore_offline(
 
     stopped = machine.describe_stopped_node()
     if (ends := source.stored_ends) is not None:
+        if not options.newest and machine.config is not None:  # Later states have revocations.
+            from ..setup.buckets import find_node_buckets
+
+            ends = replace(ends, _config=find_node_buckets(machine.config, machine.data_dir))
         stopped = replace(stopped, find_ends=lambda: ends)
     try:
         with open_restore(
@@ -358,6 +365,7 @@ def _connect_to_running_node(machine: local.LocalMachine) -> Client | None:
     help="Confirm by giving the cluster's name, or the previous cluster's id.",
 )
 @restores.revoke_tokens_option
+@restores.revive_tokens_option
 @restores.not_ours_option
 @restores.add_report_option
 @restores.verbose_option
@@ -376,6 +384,7 @@ def undo_restore(
     dry_run: bool,
     yes: bool,
     revoke_tokens: bool,
+    revive_tokens: bool,
 ) -> None:
     from heroctl_core.node.restores.offline import open_undo  # This import is slow.
     from heroctl_core.recovery.facts import RestoreOptions
@@ -388,6 +397,7 @@ def undo_restore(
         force_bootstrap=force,
         confirm_cluster=confirm_cluster,
         revoke_tokens=revoke_tokens,
+        revive_tokens=revive_tokens,
         has_unit=has_systemd_unit(),
         in_service=machine.is_embedded,
         not_ours=not_ours,

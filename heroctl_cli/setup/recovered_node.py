@@ -22,7 +22,7 @@ from heroctl_core.node.restores.probing import probe_peers
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.confirmation_rules import CONFIRM_COMMAND
 from heroctl_core.recovery.planning.content import ArchiveContent
-from heroctl_core.recovery.planning.plan import RestorePlan, list_held_job_steps
+from heroctl_core.recovery.planning.plan import RestorePlan, list_final_steps
 from heroctl_core.recovery.planning.plan_json import serialize_plan
 from heroctl_core.recovery.planning.restored_settings import (
     plan_restored_settings,
@@ -226,4 +226,4 @@ def _list_next_steps(setup: Setup, plan: RestorePlan) -> tuple[str, ...]:
         )
     if plan.options.paused:
         steps.append("after checking the restored state, end the pause: heroctl cluster resume")
-    return (*steps, *list_held_job_steps(plan))
+    return (*steps, *list_final_steps(plan))

@@ -17,8 +17,8 @@ RESTORE_OPTIONS: Final[Sections] = {
     "--data-dir",
     "Read the backups": "--key-file --cluster --dest --endpoint --region --s3-credentials "
     "--s3-role --s3-ca-file --s3-addressing-style --s3-proxy --expect-sha256 --unencrypted",
-    "Adjust the result": "--paused --revoke-tokens --earlier-settings --keep-s3-credentials "
-    "--without",
+    "Adjust the result": "--paused --revoke-tokens --revive-tokens --earlier-settings "
+    "--keep-s3-credentials --without",
     "Override a refusal": "--timeline --allow-older --force-bootstrap --not-ours",
 }
 

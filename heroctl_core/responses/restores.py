@@ -82,6 +82,7 @@ class PlanJson(TypedDict):
     without: dict[str, int]
     revived_tokens: int
     revived: NotRequired[Newer[list[RevivedTokenJson]]]
+    revoked: NotRequired[Newer[dict[str, str]]]  # The reason why each token stays revoked, by name.
     paused: bool
     rehearsal: NotRequired[Newer[bool]]
     undo: bool

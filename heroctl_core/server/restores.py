@@ -43,6 +43,7 @@ _RESTORE_QUERY: Final = {
     "expect_sha256": Query("the SHA-256 digest that the archive must have"),
     "unencrypted": _UNENCRYPTED,
     "revoke_tokens": flag("revoke all tokens that the archive contains"),
+    "revive_tokens": flag("also restore the tokens that were revoked after the archive was saved"),
     "paused": flag("pause backups, expiry and other background work until resumed"),
     "archive_name": Query("the file name to show for the uploaded archive"),
     "without": Query("sections to leave out of the restore, such as metrics,ext-notes"),

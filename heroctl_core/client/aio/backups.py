@@ -88,6 +88,7 @@ class Snapshots(RemoteService):
         expect_sha256: str | None = None,
         encrypted: bool = True,
         revoke_tokens: bool = False,
+        revive_tokens: bool = False,
         paused: bool = False,
         without: Sequence[str] = (),
         force_bootstrap: bool = False,
@@ -106,6 +107,7 @@ class Snapshots(RemoteService):
             "expect_sha256": expect_sha256,
             "unencrypted": not encrypted,
             "revoke_tokens": revoke_tokens,
+            "revive_tokens": revive_tokens or None,  # An older node rejects the parameter.
             "paused": paused,
             "without": ",".join(validate_section_names(without)) or None,
         }

@@ -92,6 +92,7 @@ class Snapshots(Service):
         expect_sha256: str | None = None,
         encrypted: bool = True,
         revoke_tokens: bool = False,
+        revive_tokens: bool = False,
         paused: bool = False,
         without: Sequence[str] = (),
         force_bootstrap: bool = False,
@@ -109,6 +110,7 @@ class Snapshots(Service):
             expect_sha256: Refuse the archive unless it has this SHA-256 checksum.
             encrypted: If false, accept an unencrypted archive, which anyone could have written.
             revoke_tokens: Revoke every token in the archive.
+            revive_tokens: Also restore the tokens that were revoked after the archive was saved.
             paused: Pause backups, retention, alerts, tasks and expiry until
                 `heroctl cluster resume`.
             without: The sections to leave out: "metrics" or "ext-NAME".
@@ -138,6 +140,7 @@ class Snapshots(Service):
             expect_sha256=expect_sha256,
             encrypted=encrypted,
             revoke_tokens=revoke_tokens,
+            revive_tokens=revive_tokens,
             paused=paused,
             by=actor.name,
             without=validate_section_names(without),
@@ -167,6 +170,7 @@ def restore(
     expect_sha256: str | None = None,
     encrypted: bool = True,
     revoke_tokens: bool = False,
+    revive_tokens: bool = False,
     paused: bool = False,
     without: Sequence[str] = (),
     force_bootstrap: bool = False,
@@ -194,6 +198,7 @@ def restore(
         expect_sha256: Refuse the archive unless it has this SHA-256 checksum.
         encrypted: If false, accept an unencrypted archive, which anyone could have written.
         revoke_tokens: Revoke every token in the archive.
+        revive_tokens: Also restore the tokens that were revoked after the archive was saved.
         paused: Pause backups, retention, alerts, tasks and expiry until `heroctl cluster resume`.
         without: The sections to leave out: "metrics" or "ext-NAME".
         force_bootstrap: Proceed even if other nodes are running, as long as none has a quorum.
@@ -232,6 +237,7 @@ def restore(
         expect_sha256=expect_sha256,
         encrypted=encrypted,
         revoke_tokens=revoke_tokens,
+        revive_tokens=revive_tokens,
         paused=paused,
         in_service=True,
         rehearsal=rehearsal,

@@ -66,6 +66,7 @@ from ...state.staging import ABANDONED_MS, collect_user_data_fingerprints
 from ...state.tables import STAGED
 from ..facts import TargetFacts
 from ..planning.content import ArchiveContent, build_restored_state, replace_shared_config
+from ..planning.credentials import describe_restore_source
 from ..planning.plan import RestorePlan
 from .target import RestoreTestResult, TargetState
 
@@ -159,7 +160,7 @@ class RunningClusterTarget:
     def stage(self, plan: RestorePlan, state: DumpState) -> None:
         """Replicate the rows as staged rows; raise CommandRejected during another restore."""
         try:
-            self._stage_rows(f"archive {plan.archive.sha256}", state.view)
+            self._stage_rows(describe_restore_source(plan.archive, plan.present), state.view)
         except (NotApplied, OutcomeUnknown) as error:
             raise NotApplied(
                 f"the restore was interrupted before anything was changed: {error.message}",

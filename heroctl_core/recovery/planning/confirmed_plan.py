@@ -69,6 +69,6 @@ def _build_plan_comparison_key(plan: RestorePlan) -> object:
     ignored.
     """
     if plan.options.online:
-        return plan.archive, plan.options, plan.lineage, plan.revived
+        return plan.archive, plan.options, plan.lineage, plan.revived, plan.revoked
     target_facts = replace(plan.present, doubtful=0)
     return replace(plan, present=target_facts, warnings=(), was_shown=False)

@@ -51,6 +51,7 @@ def serialize_plan(plan: RestorePlan) -> PlanJson:
             {"name": token.name, "reason": token.reason, "command": token.command}
             for token in plan.revived
         ],
+        "revoked": dict(plan.revoked),
         "paused": plan.options.paused,
         "rehearsal": plan.is_rehearsal,
         "undo": plan.options.undo,
@@ -191,6 +192,7 @@ class RestoreReport:
                     f"{loss.kind} lost, changed, returned": _format_loss_counts(loss)
                     for loss in plan.losses
                 },
+                **{f"token {name}": f"stays {reason}" for name, reason in plan.revoked.items()},
                 **{
                     f"revived token {token.name}": f"{token.reason}; to revoke it: {token.command}"
                     for token in plan.revived

@@ -1,16 +1,19 @@
-"""Read the newest state for a recovery to an earlier point, and choose whose settings apply."""
+"""Read the newest state for a restore of an earlier one, and choose whose settings apply."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from ...config.model import Config
 from ...config.shared import SharedConfig
 from ...crypto.keys import BackupKey
 from ...errors import ArchiveError, ConfigError, HeroctlError
 from ...snapshot.archive import open_archive, outline
-from ...values.timeline_ids import shorten_id
+from ...snapshot.manifest import ManifestHeader
+from ...state.machine import View
+from ...values.timeline_ids import list_ancestry, shorten_id
 from ..facts import StoredEnds
 from ..shared_config import read_archived_shared_config
 from ..source.repository import BackupRepository, RecoveredState
@@ -40,8 +43,37 @@ def read_newest_state(
     repository: BackupRepository, earlier: RecoveredState, keys: Sequence[BackupKey]
 ) -> NewestState | None:
     """Return the newest readable state of the cluster of `earlier`, or None if that fails."""
-    cluster_id = shorten_id(outline(earlier.path).manifest.header.cluster_id)
-    for timeline in (None, earlier.timeline):  # Rival timelines leave only the second choice.
+    header = outline(earlier.path).manifest.header
+    # Rival timelines leave only the second choice.
+    return _read_end(repository, header, keys, (None, earlier.timeline))
+
+
+def read_later_tokens(
+    config: Config,
+    destinations: Collection[str],
+    earlier: ManifestHeader,
+    keys: Sequence[BackupKey],
+    *,
+    same_timeline: bool,
+) -> View | None:
+    """Return the access control rows of the newest state at `destinations`, if it is readable."""
+    storage = tuple(each for each in config.backup.storage if each.name in destinations)
+    config = replace(config, backup=replace(config.backup, storage=storage))
+    own = list_ancestry(earlier.cluster_id, earlier.lineage)[-1:]
+    repository = BackupRepository.open(config, keys=keys)
+    newest = _read_end(repository, earlier, keys, own if same_timeline else (None, *own))
+    return None if newest is None else newest.credentials.view
+
+
+def _read_end(
+    repository: BackupRepository,
+    earlier: ManifestHeader,
+    keys: Sequence[BackupKey],
+    timelines: Sequence[str | None],
+) -> NewestState | None:
+    """Return the end of the first of `timelines` that is readable and not before `earlier`."""
+    cluster_id = shorten_id(earlier.cluster_id)
+    for timeline in timelines:
         request = RecoveryRequest(timeline=timeline, cluster_id=cluster_id, allow_older=True)
         with suppress(HeroctlError), repository.recover(request) as state:
             if state.revision >= earlier.revision:

@@ -89,7 +89,7 @@ def test_stopped_cluster(node: SiteMachine, peers: list[SiteMachine], archive: P
     for machine in (*peers, node):
         machine.stop()
     screen = restore(node, archive)
-    assert screen.count("reactivates") == screen.count("token delete leaked --yes\n") == 1
+    assert screen.count("still revoked") == screen.count("leaked (deleted)") == 1
     node.start()
     check_waits_for_former_members(node)
 
@@ -151,7 +151,7 @@ def test_lost_storage(node: SiteMachine, archive: Path, is_new_machine: bool) ->
 
 
 def test_online_restore(node: SiteMachine, archive: Path) -> None:
-    screen = restore(node, archive, "--online")
+    screen = restore(node, archive, "--online", "--revive-tokens")
     assert screen.count("reactivates") == screen.count("token delete leaked --yes\n") == 1
     assert show(node, "status").startswith("health ")
 

@@ -253,6 +253,7 @@ def test_second_offline_restore_finds_the_directory_in_use(
         second = subprocess.run(command, capture_output=True, text=True, check=False)
         assert second.returncode == 13 and f"{node.path} is in use by" in second.stderr
         first.execute()
+    del saved["acl", "token/old"]  # The restore keeps its deletion.
     assert rows(node.view()) == saved != before
 
 

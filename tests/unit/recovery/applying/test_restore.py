@@ -19,6 +19,7 @@ from heroctl_core.raft.datadir.identity import read_json
 from heroctl_core.recovery.applying.execution import STEPS
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.plan_json import serialize_plan
+from heroctl_core.state.acl_commands import DeleteToken
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.rows import BACKUPS
 from tests.harness.backups.restores import build_plan, files_of, probe_no_peers, restore
@@ -43,7 +44,7 @@ def test_restore_brings_back_the_archived_state(node: StoppedNode, archive: Path
     life_after_the_snapshot(node)
     present = node.view()
     assert rows(present) != rows(saved)
-    restore(archive, node.local())
+    restore(archive, node.local(), RestoreOptions(revive_tokens=True))
     restored = node.view()
     assert rows(restored) == rows(saved)
     assert opened_secret(restored, KEY) == b"hunter2"
@@ -65,7 +66,7 @@ def test_backup_records_are_not_archived_or_counted_as_lost(
 
 def test_plan_counts_losses_and_revived_tokens(node: StoppedNode, archive: Path) -> None:
     life_after_the_snapshot(node)
-    plan = build_plan(archive, node.local())
+    plan = build_plan(archive, node.local(), RestoreOptions(revive_tokens=True))
     lost = {loss.kind: (loss.dropped, loss.changed, loss.returned) for loss in plan.losses}
     assert lost == {"jobs": (1, 1, 1), "acl": (0, 0, 1)}
     assert plan.revived_tokens == 1
@@ -232,7 +233,8 @@ def test_damaged_present_state_does_not_stop_a_restore(node: StoppedNode, archiv
 
 
 def test_revoke_tokens_removes_tokens_and_keeps_policies(node: StoppedNode, archive: Path) -> None:
-    restore(archive, node.local(), RestoreOptions(revoke_tokens=True))
+    node.write(DeleteToken("old"))
+    assert restore(archive, node.local(), RestoreOptions(revoke_tokens=True)).plan.revived == ()
     view = node.view()
     assert not has_token(view, "ci")
     assert view.count("acl") == 1

@@ -47,7 +47,7 @@ def test_existing_audit_log_continues_and_records_the_restore(tmp_path: Path) ->
     newest, *older = after.iter_newest_first()
     assert [list(record) for record in before.iter_newest_first()] == older
     sha256 = hashlib.sha256(archive.read_bytes()).hexdigest()
-    assert describe_action(*newest[5:7]) == [f"restore archive {sha256}"]
+    assert describe_action(*newest[5:7]) == [f"restore archive {sha256} at revision 7"]
     assert newest[3:5] == [get_login_name()] * 2
     assert after.find_chain_error(before.head()) is after.find_chain_error(head_in(archive)) is None
     assert next(after.security.iter_newest_first()) == newest

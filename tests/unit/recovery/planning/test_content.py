@@ -8,6 +8,7 @@ import pytest
 
 from heroctl_core.backup.runs.save import unwrap_keyring
 from heroctl_core.base.codec import pack_canonical, unpack
+from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.plan_json import serialize_plan
 from heroctl_core.state.commands import PutJobStatus, PutKeyring, PutSecret, ResealSecret
 from tests.harness.backups.restores import build_plan
@@ -53,8 +54,9 @@ def test_objects_are_named_only_when_there_are_few(node: StoppedNode, archive: P
     life_after_the_snapshot(node)
     assert lost(node, archive) == {
         "jobs": {"dropped": ["new"], "changed": ["web"], "returned": ["db"]},
-        "acl": {"returned": ["token old"]},
     }
+    plan = build_plan(archive, node.local(), RestoreOptions(revive_tokens=True))
+    assert plan.losses[-1].names == {"returned": ("token old",)}
     node.write(*(job(f"more-{number}", 1) for number in range(9)))
     assert lost(node, archive)["jobs"] == {"changed": ["web"], "returned": ["db"]}
 

@@ -18,8 +18,10 @@ from heroctl_core.state.commands import AppendMetrics, PutKeyring
 from tests.harness.backups.restores import build_plan, restore
 from tests.harness.backups.stopped_nodes import KEY, T0, StoppedNode, job, opened_secret, token
 
+REVIVE = RestoreOptions(revive_tokens=True)
 
-def test_plan_and_result_name_each_revoked_token(
+
+def test_plan_and_result_name_each_revived_token(
     node: StoppedNode, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node.write(token("leaked"), token("short"), Bootstrap("first", b"a" * 32))
@@ -27,14 +29,14 @@ def test_plan_and_result_name_each_revoked_token(
     node.write(replace(token("leaked"), secret_hash=b"n" * 32), token("short", T0 + 1000))
     node.write(replace(token("second"), policies=["operator"]))
     node.write(DeleteToken("old"), DeleteToken("first"))
-    revived = build_plan(archive, node.local()).revived
+    revived = build_plan(archive, node.local(), REVIVE).revived
     assert [(each.reason, each.command) for each in revived] == [
         ("replaced", "heroctl acl token put leaked --replace"),
         ("deleted", "heroctl acl token delete old --yes"),
         ("deleted", "heroctl acl token put operator --replace"),  # the last administrator
         ("expired", "heroctl acl token delete short --yes"),
     ]
-    report = restore(archive, node.local()).to_json()
+    report = restore(archive, node.local(), REVIVE).to_json()
     print_report(report, with_losses=False)
     console = build_restore_preview(report, 0).revived_tokens
     for text in (capsys.readouterr().out, str(console), str(report["evidence"])):
@@ -54,7 +56,7 @@ def test_deleted_token_is_deleted_again_unless_it_is_an_administrator(
         node.write(PutPolicy(name, [rule], None), replace(token(name, expires_ms), policies=[name]))
     archive = node.save(tmp_path / "snap.tar.gz")
     node.write(*map(DeleteToken, tokens))
-    commands = {each.command for each in build_plan(archive, node.local()).revived}
+    commands = {each.command for each in build_plan(archive, node.local(), REVIVE).revived}
     assert commands == {f"heroctl acl token delete {name} --yes" for name in tokens}
 
 

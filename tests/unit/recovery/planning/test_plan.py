@@ -10,7 +10,6 @@ from heroctl_core.raft.members.membership import EMPTY
 from heroctl_core.recovery.facts import (
     ProbedPeer,
     RestoreOptions,
-    RevivedToken,
     TargetFacts,
 )
 from heroctl_core.recovery.planning.plan import make_plan
@@ -276,13 +275,6 @@ def test_plan_warns_about_doubtful_archive_and_state() -> None:
 def test_survivor_is_warned_about_another_one_that_runs() -> None:
     (warning,) = plan(peers=(UP,), options=RestoreOptions(force_bootstrap=True)).warnings
     assert "may have newer writes" in warning and UP.name in warning
-
-
-def test_revoke_tokens_revives_none() -> None:
-    more = {"restore_id": "mine", "now_ms": NOW, "revived": (RevivedToken("a", "", ""),) * 3}
-    assert make_plan(ARCHIVE, PRESENT, (), RestoreOptions(), **more).revived_tokens == 3  # type: ignore[arg-type]
-    revoked = RestoreOptions(revoke_tokens=True)
-    assert make_plan(ARCHIVE, PRESENT, (), revoked, **more).revived_tokens == 0  # type: ignore[arg-type]
 
 
 EMPTY_STAGING = replace(NEW_DISK, cluster_name="staging")
