@@ -6,6 +6,7 @@ backups with a public key may not have the key that decrypts them.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,7 +16,14 @@ import click
 from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.retention_policy import RetentionPolicy
-from heroctl_core.errors import ArchiveError, HeroctlError, StorageDenied, StorageError, UsageError
+from heroctl_core.errors import (
+    ArchiveError,
+    Busy,
+    HeroctlError,
+    StorageDenied,
+    StorageError,
+    UsageError,
+)
 from heroctl_core.snapshot.archive import rewrap as rewrap_file
 
 from ..backups import stored_names
@@ -99,6 +107,7 @@ def _rekey_archives_at_destinations(
             "no local server.yaml defines a backup destination",
             hint="set HEROCTL_CONFIG to the path of server.yaml",
         )
+    _refuse_unless_confirmed(machine)
     config = find_node_buckets(machine.config, machine.data_dir)
     locations = filter_locations(open_locations(config), dest)
     renamed = {
@@ -119,6 +128,28 @@ def _rekey_archives_at_destinations(
         )
         raise type(errors[0])(message, hint=errors[0].hint)
     return renamed
+
+
+def _refuse_unless_confirmed(machine: local.LocalMachine) -> None:
+    """Raise RecoveryError if the local node may be a copy of the cluster that owns the backups."""
+    from heroctl_core.backup.runs.rehearsal import build_unconfirmed_error
+    from heroctl_core.node.restores.declaration import is_stopped_node_confirmed
+
+    if not os.access(machine.data_dir / "CURRENT", os.F_OK):
+        return
+    try:
+        is_confirmed = is_stopped_node_confirmed(machine.data_dir)
+        first = "start the node and "
+    except Busy:
+        with connection.connect_to_local_node() as client:
+            fencing = TypedApi(client).get_status()["fencing"]
+        is_confirmed = fencing not in ("unconfirmed", "contested")
+        first = ""
+    if not is_confirmed:
+        raise build_unconfirmed_error(
+            f"if the old machines are permanently destroyed, {first}run: heroctl cluster resume "
+            "--others-destroyed"
+        )
 
 
 def _identify_owner(machine: local.LocalMachine) -> Callable[[ArchiveName], bool]:

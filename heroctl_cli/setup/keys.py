@@ -55,6 +55,9 @@ from .key_node import find_embedded_data_dir
 KIT_FILE_NAME: Final = "recovery-kit.txt"
 _RECOVER_LINE: Final = re.compile(r"^[ \t>]*#\s+heroctl recover (.+)$", re.MULTILINE)
 _CLUSTER_IN_TITLE: Final = re.compile(r"kit[\s>]+for[\s>]+cluster[\s>]+(\S+),[\s>]+key")
+_DECLARATION_NOTE: Final = (
+    "It asks if the old machines are destroyed; scripts pass --others-destroyed."
+)
 _PROMPT: Final = "recovery kit"
 # A key in the click context for the destinations of kits, which a pipe or a prompt gives only once.
 _READ_DESTINATIONS: Final = "heroctl.keys.read_destinations"
@@ -304,6 +307,7 @@ def format_kit(key: BackupKey, config: Config, *, is_embedded: bool = False) -> 
         lines.append("To recover, run one of these on only one new machine. DIR is its data_dir.")
         lines.append("A bucket also needs credentials: AWS variables, or --s3-credentials FILE.")
         lines += [f"{command} --data-dir DIR" for command in commands]
+        lines.append(_DECLARATION_NOTE)
         lines.append("See docs/how-to/embedding.md, Recovering a cluster.")
     elif is_embedded:
         lines.append("The nodes are embedded. This file works as their key_file, and as KIT in:")
@@ -311,11 +315,12 @@ def format_kit(key: BackupKey, config: Config, *, is_embedded: bool = False) -> 
         lines.append("That restores only one snapshot. For the latest state at a destination,")
         lines.append("run heroctl recover URL --key-file KIT --data-dir DIR. See")
         lines.append("docs/how-to/embedding.md, Recovering a cluster.")
+        lines.append(_DECLARATION_NOTE)
     elif commands:
         lines.append("To recover, run one of these on only one new machine. KIT is this file.")
         lines.append("A bucket also needs credentials, which are not in this file.")
         lines += commands
-        lines.append("It asks if the old machines are destroyed; scripts pass --others-destroyed.")
+        lines.append(_DECLARATION_NOTE)
     else:
         lines.append("The cluster has no backup destination. After adding one: heroctl key kit KIT")
     if controls_cluster and not is_embedded:

@@ -57,7 +57,7 @@ from .inventory.destination_contents import (
 from .naming.names import VERSION_SEPARATOR, is_same_snapshot
 from .pruning.prune import DeletionResult, Retention
 from .pruning.retention import RetentionPlan
-from .runs.rehearsal import refuse_in_rehearsal
+from .runs.rehearsal import refuse_unless_confirmed
 from .storage.parallel import call_in_parallel
 from .storage.sources import fetch_first_intact
 
@@ -281,7 +281,7 @@ class StoredBackups(Service):
             Denied: The caller does not have permission.
             NotFound: The destination is not configured.
             Conflict: The current plan keeps one of the objects.
-            RecoveryError: The cluster is a rehearsal.
+            RecoveryError: The cluster is a rehearsal or an unconfirmed restore.
             StorageError: The destination failed or did not respond.
         """
         [retention] = self._select_destinations(place, "delete", actor)
@@ -307,7 +307,7 @@ class StoredBackups(Service):
             Denied: The caller does not have permission.
             NotFound: The destination is not configured.
             Conflict: The current plan has a different base.
-            RecoveryError: The cluster is a rehearsal.
+            RecoveryError: The cluster is a rehearsal or an unconfirmed restore.
             StorageError: The destination failed or did not respond.
         """
         [retention] = self._select_destinations(place, "delete", actor)
@@ -350,7 +350,7 @@ class StoredBackups(Service):
             Denied: The caller does not have permission.
             NotFound: The destination is not configured.
             RecoveryError: It is the newest verified snapshot and `newest` is false, or the cluster
-                is a rehearsal.
+                is a rehearsal or an unconfirmed restore.
             ObjectMissing: No selected destination has the snapshot.
         """
         check_type("name", name, str)
@@ -464,7 +464,7 @@ class StoredBackups(Service):
                     f"{action} backup {name if is_known else 'at every destination'}"
                 )
         if action == "delete":
-            refuse_in_rehearsal(self._replicator)
+            refuse_unless_confirmed(self._replicator)
         if place is not None and place not in self._retentions:
             known = ", ".join(name for name in self._retentions if actor.may_see("backup", name))
             raise CommandRejected("not_found", f"no destination is called {place}; known: {known}")

@@ -116,6 +116,7 @@ class Receipt(TypedDict, total=False):
     forced: bool
     former: str | None
     generation: int
+    is_attended: bool  # An operator has repeated the declaration `others_destroyed`.
     others_destroyed: bool
     paused: bool
     rehearsal: bool

@@ -394,7 +394,9 @@ def _find_voters_to_fence(
     the voters from before that earlier restore. They may still come back, even though this node is
     the only member of the current generation.
     """
-    if not is_confirmed(data_dir):
+    # A standalone node may have counted as confirmed, which only its pause of locks has recorded.
+    is_standalone = not any(spec.address for spec in members.members.values())
+    if not (is_confirmed(data_dir) or (is_standalone and data_dir.read_marker("locks"))):
         return header.parent, header.known_term, header.known_index
     voters = Configuration({m: s for m, s in members.members.items() if s.voter})
     if state is None:

@@ -213,18 +213,3 @@ def test_save_of_a_stopped_node_counts_its_settings() -> None:
     with ControlPlane.open(**NODE) as node:
         node.settings.put("greeting", "hello")
     assert "0 nodes, 1 setting\n" in heroctl("snapshot", "save", "now.tar.gz").stdout
-
-
-def test_recovery_without_a_declaration_warns_that_a_standalone_node_backs_up() -> None:
-    with ControlPlane.open(**NODE, backup="far") as node:
-        back_up(node)
-    recover = ("recover", Path("far").resolve(), "--key-file", "cluster.key", *CONFIRM)
-    warning = "uploads backups as soon as it starts"
-    assert warning in heroctl(*recover, "--data-dir", "copy").stderr
-    assert warning not in heroctl(*recover, "--data-dir", "new", "--others-destroyed").stderr
-
-    assert warning not in heroctl(*recover, "--data-dir", "trial", "--rehearsal").stderr
-    stored = sorted(Path("far").rglob("*"))
-    with ControlPlane.open(data_dir="trial", key_file="cluster.key", backup="far") as node:
-        node.settings.put("last", "only a trial")
-    assert sorted(Path("far").rglob("*")) == stored

@@ -382,3 +382,21 @@ def test_claim_at_a_partly_readable_destination(
     new.start()
     with new.operate({"restore access": lambda: (changes.unlink(), move_back())}) as operator:
         operator.resolve_refusal("has claimed", *CONFIRM)
+
+
+@pytest.mark.parametrize("action", ["upload", "delete", "rewrap"])
+def test_change_of_a_destination_before_the_confirmation(
+    site: OperatedSite, node: SiteMachine, new: SiteMachine, action: str
+) -> None:
+    node.must("backup", "run")
+    node.kill()
+    new.must(*new.recover_command, *YES)
+    new.start()
+    wait_for_fencing(new, "unconfirmed")
+    command = {
+        "upload": ("snapshot", "save", SAVED, "--upload"),
+        "delete": ("snapshot", "delete", site.list_snapshots()[0].name, "--yes"),
+        "rewrap": ("snapshot", "rewrap", "--dest", "all"),
+    }[action]
+    with new.operate() as operator:
+        operator.resolve_refusal("until it is confirmed", *command)
