@@ -123,6 +123,7 @@ class Receipt(TypedDict, total=False):
     restore_id: str
     restored_at: str
     revision: int
+    revive_tokens: bool
     revoke_tokens: bool
     undo: bool
     without: list[str]

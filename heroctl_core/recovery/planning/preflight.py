@@ -112,6 +112,7 @@ def is_finishing(archive: ArchiveFacts, target_facts: TargetFacts, options: Rest
     return (
         receipt.get("archive_sha256") == archive.sha256
         and receipt.get("revoke_tokens") == options.revoke_tokens
+        and receipt.get("revive_tokens", False) == options.revive_tokens
         and receipt.get("paused", False) == options.paused
         and receipt.get("without", []) == sorted(archive.left_out)
     )

@@ -57,8 +57,9 @@ def read_later_tokens(
     same_timeline: bool,
 ) -> View | None:
     """Return the access control rows of the newest state at `destinations`, if it is readable."""
-    storage = tuple(each for each in config.backup.storage if each.name in destinations)
-    config = replace(config, backup=replace(config.backup, storage=storage))
+    # This avoids a second wait for those that could not be listed. A joint listing has no names.
+    if storage := tuple(each for each in config.backup.storage if each.name in destinations):
+        config = replace(config, backup=replace(config.backup, storage=storage))
     own = list_ancestry(earlier.cluster_id, earlier.lineage)[-1:]
     repository = BackupRepository.open(config, keys=keys)
     newest = _read_end(repository, earlier, keys, own if same_timeline else (None, *own))
