@@ -208,7 +208,7 @@ def restore(
             if any other peer responds but fails the handshake.
         others_destroyed: Declare that the old machines are permanently gone. The opened node then
             confirms the restore and resumes backups, unless it finds the old cluster or another
-            recovery.
+            recovery. A standalone node with `backup` needs it, unless it restores its own data.
 
     Returns:
         A report of what was lost, and of any safety copy of the previous state.
