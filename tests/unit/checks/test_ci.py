@@ -33,7 +33,9 @@ root=$PWD venv=$PWD/.venv
 say() { :; }
 fail() { echo "$1" >&2; exit 1; }
 record() { local IFS=$'\t'; echo "$*" >>"$root/calls"; [ "$*" != "${FAILING_CALL:-}" ]; }
-python() { if [ "$1 $2" = "-m pytest" ]; then record pytest "${@:3}"; else echo 2; fi; }
+python() {
+  if [ "$1 $2" = "-m pytest" ]; then shift 2; record pytest "${@/*.xml/XML}"; else echo 2; fi
+}
 mypy() { record mypy "$@"; }
 ruff() { record ruff "$@"; }
 id() { echo 0; }
