@@ -146,7 +146,7 @@ def save_snapshot(
     node._planned.check(actor)
     saved = node._snapshot_saver.save(path, actor=actor)
     run = None
-    if not saved._has_captured_data:  # Such data means that there was no quorum.
+    if not saved._has_uncommitted_data:  # Such data means that there was no quorum.
         with suppress(NotApplied):
             run = node._planned.record_snapshot(
                 path, saved._omitted_secrets, actor=actor, _missing_data=saved._missing_data

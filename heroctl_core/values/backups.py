@@ -118,5 +118,5 @@ class Snapshot:
     # release takes for the alert `secret_closed`.
     _missing_data: str | None = field(default=None, kw_only=True, repr=False, compare=False)
     _omitted_secrets: str | None = field(default=None, kw_only=True, repr=False, compare=False)
-    # Whether the archive has data that the cluster has not stored, so that it cannot be a backup.
-    _has_captured_data: bool = field(default=False, kw_only=True, repr=False, compare=False)
+    # Whether the archive has data that the cluster has not committed, so it cannot be a backup.
+    _has_uncommitted_data: bool = field(default=False, kw_only=True, repr=False, compare=False)

@@ -132,7 +132,7 @@ def describe_departure(header: Header, peer: Hello, quarantined: Path, summary: 
     return (
         f"left generation {header.generation} for generation {number} of node {peer.name}; "
         f"any data missing from the new generation is kept in {quarantined}{known}; to read that "
-        "data, run: heroctl snapshot save kept.tar.gz --include-uncommitted --data-dir "
+        "data, run: heroctl snapshot save kept.tar.gz --data-dir "
         f"{shell_quote(quarantined)}"
     )
 

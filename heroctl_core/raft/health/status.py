@@ -114,6 +114,7 @@ def _collect_node_status(node: RaftNode, empty_sample: StatusSample) -> RaftStat
         applied_index=node.core.applied_index,
         first_index=node.log.first_index,
         last_index=node.log.last_index,
+        _last_term=node.log.last_term,
         last_contact_s=compute_staleness_s(node, empty_sample.at_s),
         members=node.list_members(),
         outdated_members=tuple(name for name, schema in schemas if schema < SCHEMA),

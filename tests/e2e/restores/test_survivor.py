@@ -65,15 +65,16 @@ def test_writes_of_a_returning_member_are_restored(open_member, heroctl, monkeyp
     returning.close()
     lost.close()
 
-    compare, inspect, save = list_commands("Comparing stopped members")
-    revisions = []
+    save, inspect = list_commands("Comparing stopped members")
+    positions = []
     for member in ("n1", "n0"):
         monkeypatch.setenv("HEROCTL_DATA_DIR", member)
-        heroctl(*compare, "--overwrite")
-        revisions += map(int, re.findall(r"revision  (\d+) of generation 1", heroctl(*inspect)))
-    assert revisions[0] > revisions[1]
+        heroctl(*save, "--overwrite")
+        found = re.search(r"revision  (\d+) of generation 1\nterm      (\d+)", heroctl(*inspect))
+        positions.append((int(found[2]), int(found[1])))
+    assert positions[0] > positions[1]
 
-    heroctl(*save)  # The operator chooses the wrong member.
+    # The operator chooses the wrong member.
     heroctl("snapshot", "restore", "emergency.tar.gz", "--force-bootstrap", *CONFIRMED)
     survivor = open_member(0, DEADLINE_S)
     with pytest.raises(NotFound):
@@ -93,7 +94,7 @@ def test_writes_of_a_returning_member_are_restored(open_member, heroctl, monkeyp
     assert survivor.jobs.get("billing").spec == {"replicas": 3}
     assert survivor.secrets.get("db").value == b"example"
 
-    save = ("snapshot", "save", "copy.tar.gz", "--include-uncommitted", "--data-dir")
+    save = ("snapshot", "save", "copy.tar.gz", "--data-dir")
     assert "--upload" in heroctl(*save, quarantined, "--upload", code=2)
     assert "--addr" in heroctl(*save, quarantined, "--addr", survivor.address, code=2)
     heroctl(*save, next(Path("n1/generations").iterdir()), code=3)  # Its node is writing to it.
@@ -102,9 +103,9 @@ def test_writes_of_a_returning_member_are_restored(open_member, heroctl, monkeyp
     assert "2 jobs, 1 secrets" in heroctl(*save, copy, "--key-file", "key")
 
 
-@pytest.mark.parametrize("remedy", ["stop", "safety copy"])
+@pytest.mark.parametrize("is_stopped", [False, True])
 def test_write_whose_commit_the_survivor_never_saw_is_kept(
-    open_member, heroctl, monkeypatch, remedy
+    open_member, heroctl, monkeypatch, is_stopped
 ):
     members = form_cluster(open_member)
     leader = wait(lambda: next((m for m in members if m.status().raft.role == "leader"), None))
@@ -130,19 +131,17 @@ def test_write_whose_commit_the_survivor_never_saw_is_kept(
     wait(lambda: not survivor.status().has_quorum)
 
     monkeypatch.setenv("HEROCTL_DATA_DIR", f"n{number}")
-    restore = ("snapshot", "restore", "emergency.tar.gz", "--force-bootstrap")
-    assert "0 jobs" in heroctl("snapshot", "save", "emergency.tar.gz")
-    assert "may not have been acknowledged" in heroctl(*restore, "--dry-run")
-    if remedy == "stop":
+    with pytest.raises(NotFound):
+        survivor.jobs.get("billing", consistency="stale")
+    assert survivor.snapshot.save("python.tar.gz").counts["jobs"] == 1
+    if is_stopped:
         survivor.close()
-        heroctl(*list_commands("Comparing stopped members")[-1], "--overwrite")
-        assert "may not have been acknowledged" not in heroctl(*restore, *CONFIRMED)
+    assert "1 jobs" in heroctl("snapshot", "save", "emergency.tar.gz")
+    restored = heroctl("snapshot", "restore", "emergency.tar.gz", "--force-bootstrap", *CONFIRMED)
+    assert "may not have been acknowledged" not in restored
+    if is_stopped:
         survivor = open_member(number, DEADLINE_S)
-    else:
-        (copy,) = re.findall(r"previous state: (.*)", heroctl(*restore, *CONFIRMED))
-        wait(lambda: survivor.status().is_ready)
-        assert "added   job billing" in heroctl("snapshot", "diff", "emergency.tar.gz", copy)
-        heroctl("snapshot", "restore-object", copy, "job/billing")
+    wait(lambda: survivor.status().is_ready)
     assert survivor.jobs.get("billing").spec == {"replicas": 3}
 
 
@@ -167,7 +166,7 @@ def test_refusals_without_a_quorum_name_the_next_step(open_member, heroctl, monk
 
     monkeypatch.setenv("HEROCTL_DATA_DIR", "n0")
     assert re.search("fail +schedule +backups are on hold", heroctl("backup", "doctor", code=1))
-    assert "stop it" in heroctl("snapshot", "save", "emergency.tar.gz", "--include-uncommitted")
+    heroctl("snapshot", "save", "emergency.tar.gz")
     heroctl("snapshot", "restore", "emergency.tar.gz", "--force-bootstrap", "--paused", *CONFIRMED)
     wait(lambda: survivor.status().is_ready)
     findings = heroctl("backup", "doctor", code=1)
