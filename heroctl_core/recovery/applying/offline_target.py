@@ -207,6 +207,7 @@ class DataDirTarget:
             facts,
             _committed_revision=max(state.committed_revision, applied_revision),
             _restored_revision=find_milestone(view, RESTORED),
+            _log_end=(state.term, state.index),
             doubtful=state.doubtful,
             unapplied=state.unapplied.describe() if state.unapplied else None,
             revision=view.revision,

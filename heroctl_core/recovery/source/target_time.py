@@ -1,7 +1,6 @@
 """Parse the time of a point-in-time recovery. Pure, except that it reads the local time zone.
 
-A time before the oldest snapshot is later refused, and a future time selects the newest state with
-a warning. A relative time moves, so only the absolute time that a dry run prints repeats that run.
+A relative time moves, so only the absolute time that a dry run prints repeats that run.
 With a past target, the warning that a newer state exists appears only in the JSON output.
 """
 
@@ -11,8 +10,9 @@ import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Final
 
+from ...base.clock import rfc3339
 from ...base.formatting import shell_quote
-from ...errors import CommandRejected
+from ...errors import CommandRejected, UsageError
 
 _SECOND_MS: Final = 1000
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -60,6 +60,16 @@ def parse_target_time(text: str, now_ms: int, zone: tzinfo | None = None) -> int
     except (ValueError, OverflowError) as error:
         raise _build_invalid_time_error(text) from error
     return time_ms if _FRACTION.search(text) else time_ms + _SECOND_MS - 1
+
+
+def check_not_in_future(at_ms: int | None, now_ms: int) -> None:
+    """Raise UsageError for a time after the present second, which would select every change."""
+    if at_ms is not None and at_ms > now_ms + _SECOND_MS:
+        raise UsageError(
+            f"{rfc3339(at_ms)} is in the future: this machine's clock shows {rfc3339(now_ms)}",
+            hint="a time without a zone is local time, so add Z for UTC; or name the change: "
+            "--before REVISION instead of --at",
+        )
 
 
 def _parse_relative_time(text: str, now_ms: int) -> int:

@@ -93,7 +93,7 @@ class OutageChecks:
             self._history.events["refusals in an outage"] += 1
         elif result.state in right:
             self._history.events["right states in an outage"] += 1
-        elif result.admits_loss and (request.allow_older or self._is_site_loss(request, outage)):
+        elif result.admits_loss and request.allow_older:
             self._history.events["accepted losses"] += 1
         elif result.admits_loss and usual is None and self._is_earlier_state(request, result):
             # The unreadable object has no better state. It would only prove that writes are lost.
@@ -109,15 +109,13 @@ class OutageChecks:
             for state in self._history.truth
         )
 
-    def _is_site_loss(self, request: RecoveryRequest, outage: Outage) -> bool:
-        """Return whether the latest state is wanted, and exactly one destination can be listed."""
-        return _is_latest(request) and len(outage.kinds) == 1
-
     def _must_proceed(
         self, request: RecoveryRequest, outage: Outage, usual: tuple[str, int]
     ) -> bool:
         """Return whether one destination is unreachable, and the other has enough by itself."""
         if outage.objects or len(outage.kinds) != 1 or request.at_ms is not None:
+            return False
+        if _is_latest(request) and not request.allow_older:
             return False
         if "changes unlisted" in outage.kinds.values():
             return False  # Its snapshots can still show that the other one is not enough.

@@ -16,6 +16,7 @@ from itertools import pairwise
 from pathlib import Path
 from random import Random
 from typing import Final
+from unittest.mock import patch
 
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import ArchiveError, ObjectMissing, RecoveryError, UsageError
@@ -57,6 +58,8 @@ class BackupModel:
         """Return a hash of the events and outcomes."""
         return sha256(repr((self._history.log, sorted(self.stats.items()))).encode()).hexdigest()
 
+    # The model's dates have nothing to do with this machine's clock.
+    @patch("heroctl_core.recovery.source.repository.check_not_in_future", lambda *_: None)
     def run(self) -> None:
         """Draw the history, check its restores, and then lose the cluster and recover it."""
         with simulate_waiting():
@@ -172,7 +175,8 @@ class BackupModel:
         if all(self._is_restorable(state, keys) for state in wanted):
             return False
         if request.at_ms is not None:  # Nothing stored may show whether writes followed.
-            return any("stored changes end at" in line for line in possible_loss)
+            is_stored_time = request.at_ms <= found.view.time_ms
+            return is_stored_time and any("stored changes end at" in each for each in possible_loss)
         # It must be the latest state of which the destinations have any trace.
         truth = self._history.truth
         ends = self._history.site.list_ends()
@@ -209,6 +213,8 @@ class BackupModel:
             truth = history.truth
             following = truth[truth.index(state) + 1 :][:1]
             segments = [e for e in history.site.objects if e.copies and not e.is_snapshot]
+            if not (following or is_running):
+                return False
             # Only the segment with the next write proves that nothing happened in between.
             if history.has_wrong_clocks or not all(
                 each.parent is state and any(each in segment.states for segment in segments)

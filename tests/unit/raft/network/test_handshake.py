@@ -93,7 +93,7 @@ def test_lineage_extends_its_prefixes(longer: Any, shorter: Any, contained: bool
 
 NEWER = {"confirmed", "contested", "extensions", "members", "oldest_protocol", "removed", "schema",
          "release", "seals", "embedded", "proven_keys", "lock_pause_ms", "key_count", "serves_api",
-         "installed_key_id"}  # fmt: skip
+         "installed_key_id", "log_end"}  # fmt: skip
 
 
 def to_wire(hello: Hello) -> dict[str, Any]:

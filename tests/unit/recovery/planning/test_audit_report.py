@@ -118,7 +118,6 @@ def test_restore_stores_a_private_report_in_every_format(node: StoppedNode, arch
 
 
 def test_finishing_a_restore_keeps_the_first_report(node: StoppedNode, archive: Path) -> None:
-    life_after_the_snapshot(node)
     forced = RestoreOptions(force_bootstrap=True)
     first = restore(archive, node.local(), forced)
     assert first.kept is not None

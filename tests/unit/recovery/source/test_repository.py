@@ -12,7 +12,7 @@ import pytest
 from heroctl_core.backup.inventory.catalog import Catalog, read_header
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
-from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import (
     ObjectMissing,
@@ -181,10 +181,12 @@ def test_abandoned_timeline_does_not_stand_in_for_the_lost_running_one(
     assert site.recover(prefer_running=prefer_running, timeline=abandoned) == {"restored"}
 
 
-def test_emptied_bucket_that_had_more_is_reported_as_a_possible_loss(site: RepositorySite) -> None:
+def test_emptied_bucket_that_had_more_is_refused(site: RepositorySite) -> None:
     site.write("a")
     site.run(uploaded={"near": site.cluster.machine.revision + 1})
-    assert site.recover() == {"a"}
+    with pytest.raises(RecoveryError, match="at near, but the backups end at"):
+        site.recover()
+    assert site.recover(allow_older=True) == {"a"}
     assert "at near, but the backups end at" in site.warnings
 
 
@@ -400,15 +402,23 @@ def test_missing_target_is_explained(site: RepositorySite) -> None:
     assert error.value.hint == "there are archives of shop: check cluster.name in server.yaml"
 
 
-def test_unreachable_destination_is_a_possible_loss_unless_nothing_else_is_found(
-    site: RepositorySite,
-) -> None:
+def test_unreachable_destination_is_refused_unless_a_loss_is_allowed(site: RepositorySite) -> None:
     site.near.snapshots.failures["list"] = StorageUnavailable("near: no answer")
-    assert site.recover() == set()
+    with pytest.raises(StorageUnavailable, match="near") as refused:
+        site.recover()
+    assert "--allow-older" in refused.value.hint
+    assert site.recover(allow_older=True) == set()
     assert site.warnings.startswith("near: no answer; it may have writes after revision 2 of ")
     site.far.snapshots.delete(site.snapshot)
     with pytest.raises(StorageUnavailable, match="near"):
-        site.recover()
+        site.recover(allow_older=True)
+
+
+def test_future_time_is_refused_before_anything_is_flushed(site: RepositorySite) -> None:
+    site.run()
+    with pytest.raises(UsageError, match="is in the future"):
+        site.recover(at_ms=SystemClock().time_ms() + HOUR_MS, allow_older=True)
+    assert not site.flushes
 
 
 def test_only_a_time_or_a_revision_flushes(site: RepositorySite) -> None:
@@ -419,11 +429,14 @@ def test_only_a_time_or_a_revision_flushes(site: RepositorySite) -> None:
     assert site.flushes == [False, True, True]
 
 
-def test_time_after_the_stored_changes_needs_proof_or_a_warning(site: RepositorySite) -> None:
+def test_time_after_the_stored_changes_needs_proof_or_permission(site: RepositorySite) -> None:
     site.write("a")
     stored = site.cluster.machine.revision
     at_ms = put(site.cluster, "pending")
-    assert site.recover(at_ms=at_ms) == {"a"}
+    with pytest.raises(RecoveryError, match=f"stored changes end at revision {stored}") as refused:
+        site.recover(at_ms=at_ms)
+    assert re.search("start them.*--allow-older", refused.value.hint)
+    assert site.recover(at_ms=at_ms, allow_older=True) == {"a"}
     assert f"stored changes end at revision {stored}" in site.warnings
     site.run()
     with pytest.raises(RecoveryError, match="are not stored") as refused:
@@ -460,7 +473,10 @@ def test_time_after_a_restore_that_has_stored_nothing_is_refused(site: Repositor
     site.write("a")
     restored_ms = site.cluster.time_ms + HOUR_MS
     site.run(epoch=2, restored_ms=restored_ms)
-    assert site.recover(at_ms=restored_ms - 1) == {"a"}
+    with pytest.raises(RecoveryError, match="stored changes end") as refused:
+        site.recover(at_ms=restored_ms - 1)  # The restore has discarded any pending changes.
+    assert refused.value.hint.startswith("accept the loss with --allow-older")
+    assert site.recover(at_ms=restored_ms - 1, allow_older=True) == {"a"}
     with pytest.raises(RecoveryError, match="are not stored"):
         site.recover(at_ms=restored_ms)
 
@@ -478,6 +494,7 @@ def test_time_is_refused_where_audit_log_and_wall_clock_disagree(site: Repositor
         f"by the audit log: --before {revision + 2} instead of --at; "
         f"or by the wall clock: --before {revision + 1} instead of --at"
     )
+    site.run()
     assert site.recover(at_ms=wall_ms + HOUR_MS) == {"a", "b", "c"}
 
 

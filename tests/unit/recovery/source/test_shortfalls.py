@@ -12,7 +12,7 @@ import pytest
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.storage.base import ObjectHead, ProgressCallback, no_progress
 from heroctl_core.backup.storage.s3_errors import S3ErrorResponse, classify_error_response
-from heroctl_core.config.model import Cluster, Config
+from heroctl_core.config.model import Cluster, Config, Storage
 from heroctl_core.errors import (
     HeroctlError,
     PermissionMissing,
@@ -46,6 +46,7 @@ class ShortfallSite:
         self.snapshot = self.far.store_snapshot(self.cluster)
         self.locations = [Location(self.own.snapshots), self.far.location]
         self.is_continuous = True
+        self.storages: list[Storage] = []
         self.loss = ""
 
     def put(self, name: str) -> None:
@@ -63,7 +64,7 @@ class ShortfallSite:
     def recover(self, **request: Any) -> str:
         """Return the names of the rows that were written after the first snapshot."""
         repository = BackupRepository(
-            self.locations, "shop", [KEY], is_continuous=self.is_continuous
+            self.locations, "shop", [KEY], is_continuous=self.is_continuous, _storages=self.storages
         )
         with repository.recover(RecoveryRequest(**request)) as state:
             self.loss = "\n".join(state.possible_loss)
@@ -175,12 +176,18 @@ def test_exact_target_and_other_destination_are_never_blocked(site: ShortfallSit
     assert (site.recover(destination="far"), site.loss) == ("ab", "")
 
 
-def test_only_the_latest_state_proceeds_beside_an_unreachable_destination(
+def test_only_the_latest_state_proceeds_beside_a_declared_write_only_destination(
     site: ShortfallSite,
 ) -> None:
     site.add_near()
     site.write("a")
+    site.near.snapshots.failures["list"] = StorageUnavailable("near: no answer")
+    site.storages = [Storage("local", name="near", path=Path("near"), write_only=True)]
+    assert "--allow-older" in site.refuse().hint
     site.near.snapshots.failures["list"] = PermissionMissing("near: write-only")
+    declared, site.storages = site.storages, []
+    assert "--allow-older" in site.refuse().hint
+    site.storages = declared
     assert site.recover() == "a"
     assert site.loss.startswith("near: write-only; it may have writes after revision 3")
     assert "near" in site.refuse(at_ms=site.cluster.time_ms + HOUR_MS).message
