@@ -72,8 +72,8 @@ class ManifestHeader:
         lineage: Pairs of generation and restore id, oldest first.
         epoch: The epoch of the state. Every restore starts a new one.
         revision: The revision of the state.
-        raft_index: The index of the last Raft entry that the node had applied.
-        raft_term: The node's Raft term.
+        raft_index: The index of the last Raft entry in the state.
+        raft_term: The term of that entry.
         created_ms: When the snapshot was saved. It is stored in whole seconds.
         time_ms: The state machine's time.
         node: The name of the node that saved the snapshot.
