@@ -28,7 +28,12 @@ from heroctl_core.recovery.shared_config import (
 
 from ..backups.redundancy import describe_3_2_1_gap
 from ..setup import existing
-from ..setup.destination import BucketOptions, add_bucket_options, build_destination
+from ..setup.destination import (
+    BucketOptions,
+    add_bucket_options,
+    build_destination,
+    turn_on_backups,
+)
 from ..setup.keys import KIT_FILE_NAME, format_kit
 from ..setup.node_files import check_writable
 from ..setup.node_options import NodeOptions, add_node_options
@@ -86,16 +91,9 @@ def create_cluster(
         bucket.reject_if_given()
         output.warn("backups are off without --backup; to turn them on: heroctl config share FILE")
     else:
-        storage = (build_destination(url, bucket),)
-        _check_service_owns(storage[0].path, node)
-        backup = replace(
-            config.backup,
-            enabled=True,
-            storage=storage,
-            continuous=model.Continuous(),
-            test_restore=replace(config.backup.test_restore, enabled=True),
-        )
-        effective = replace(config, backup=backup)
+        storage = build_destination(url, bucket)
+        _check_service_owns(storage.path, node)
+        effective = replace(config, backup=turn_on_backups(config.backup, storage))
     kit = kit or files.config_file.with_name(KIT_FILE_NAME)
     kit_content = format_kit(key, effective)
     _check_kit_path(kit, kit_content, node)

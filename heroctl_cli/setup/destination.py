@@ -22,7 +22,7 @@ from heroctl_core.config.destinations import (
     list_prefix_warnings,
     parse_destination,
 )
-from heroctl_core.config.model import Secret, Storage
+from heroctl_core.config.model import Backup, Continuous, Secret, Storage
 from heroctl_core.config.s3_providers import ADDRESSING_STYLES
 from heroctl_core.errors import ObjectMissing, StorageError, UsageError
 
@@ -131,6 +131,17 @@ def build_destination(url: str, options: BucketOptions) -> Storage:
     if storage.type == "local" or options.has_credentials:
         return storage
     return ask_for_access_key(storage)
+
+
+def turn_on_backups(block: Backup, storage: Storage) -> Backup:
+    """Return `block` with scheduled and continuous backup to `storage`, and with restore tests."""
+    return replace(
+        block,
+        enabled=True,
+        storage=(storage,),
+        continuous=block.continuous or Continuous(),
+        test_restore=replace(block.test_restore, enabled=True),
+    )
 
 
 def apply_bucket_options(url: str, options: BucketOptions) -> Storage:

@@ -10,14 +10,14 @@ from heroctl_core.config.shared import SharedConfig, find_overriding_blocks
 from heroctl_core.errors import UsageError
 
 
-def keep_credentials(shared: SharedConfig | None, given: Storage) -> SharedConfig:
+def keep_credentials(shared: SharedConfig, given: Storage) -> SharedConfig:
     """Return `shared` with the credentials of `given` for the destination at the same location.
 
     Raises:
         UsageError: The shared configuration has no such destination.
     """
-    storages = () if shared is None else shared.backup.storage
-    if shared is None or not is_among(given, storages):
+    storages = shared.backup.storage
+    if not is_among(given, storages):
         commands = [format_recover_command(each) for each in storages if each.type == "s3"]
         other = f", or use it with {' or '.join(commands)}" if commands else ""
         raise UsageError(

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.config import model
-from heroctl_core.config.destinations import format_destination
+from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.config.load import load_for_command
-from heroctl_core.config.shared import seal_shared_config
+from heroctl_core.config.shared import SharedConfig, seal_shared_config
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, list_key_ids
-from heroctl_core.errors import ConfigError, Damaged, FileFault, NoKey, WrongKey
+from heroctl_core.errors import ConfigError, Damaged, FileFault, NoKey, UsageError, WrongKey
 from heroctl_core.interpreter import suspend_gc
 from heroctl_core.node.keys.cache import list_ca_warnings
 from heroctl_core.node.restores import offline
@@ -33,6 +33,7 @@ from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import old_machines, possible_loss, restores, states
 from ..terminal import output
+from .destination import turn_on_backups
 from .kept_credentials import (
     check_uses_shared_destinations,
     describe_kept_credentials,
@@ -57,6 +58,14 @@ class Setup:
     warnings: tuple[str, ...] = ()
     shared_row: bytes | None = None  # It replaces the shared configuration of the archive.
     newest: ArchiveContent | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class GivenDestination:
+    """The URL of `heroctl recover`, and whether the cluster may keep the credentials for it."""
+
+    storage: model.Storage
+    keeps_credentials: bool
 
 
 def adopt_surviving_config(node: NodeOptions) -> NodeOptions:
@@ -93,22 +102,22 @@ def plan_setup(
     backup_key_ids: Sequence[str],
     options: RestoreOptions,
     rollback: Rollback | None = None,
-    kept: model.Storage | None = None,
+    given: GivenDestination | None = None,
 ) -> Setup:
     """Return the setup of the new node, whose peers are the old members. Nothing is written.
 
-    `backup_key_ids` are the keys of the newest known snapshot. The credentials of `kept` replace
-    those that the old cluster had for that destination.
+    `backup_key_ids` are the keys of the newest known snapshot. With `given`, the cluster always
+    gets backups.
     """
     shared = None
-    problem = "the backups have no shared configuration"
+    problems = []
     with open_archive(source.path, [key], allow_unencrypted=not options.encrypted) as archive:
         head = archive.manifest.header
         cluster = head.cluster_name
         try:
             shared = read_archived_shared_config(archive, [key])
         except (WrongKey, NoKey, Damaged, ConfigError) as error:
-            problem = error.message
+            problems.append(error.message)
     node.files.check_cluster_name(cluster)
     key_state = _plan_key_state(key, backup_key_ids)
     newest = rollback.newest.credentials if rollback and rollback.newest else None
@@ -117,31 +126,60 @@ def plan_setup(
         config = node.files.check_config(node.build_config(cluster, address, shared=False))
         return Setup(node, key, key_state, config, newest=newest)
     shared, warnings = rollback.choose_settings(shared) if rollback else (shared, [])
-    if kept is not None:
-        check_uses_shared_destinations(node.files.edited_config)
-        shared = keep_credentials(shared, kept)
-        warnings.append(describe_kept_credentials(kept))
-    old_addresses = [] if shared is None else list(shared.members.values())
+    if shared is None:
+        shared = SharedConfig()
+        warnings += problems
+        warnings.append(
+            "the old alert settings are unknown: set them with heroctl config share FILE"
+        )
+    archived = shared
+    if given is not None:
+        shared, notes = _plan_backups(shared, given, node.files.edited_config)
+        warnings += notes
+    old_addresses = list(shared.members.values())
     if (edited := node.files.edited_config) is not None:
         config = add_peers(edited, old_addresses)
     else:
         config = node.build_config(cluster, node.choose_address(old_addresses))
         config = node.files.check_config(add_peers(config, old_addresses))
-    if shared is not None:
-        warnings += plan_restored_settings(config, cluster, shared).warnings
-        # A repeated recovery would otherwise keep the configuration of the first attempt.
-        row = None
-        if rollback is not None or kept is not None:
-            row = seal_shared_config(shared, key, (head.cluster_id, cluster))
-        storage = shared.backup.storage
-        return Setup(node, key, key_state, config, storage, tuple(warnings), row, newest)
-    warnings.append(
-        f"{problem}, so backups and alerts are off until you run heroctl config share FILE"
-    )
-    warnings.append("a second recovery of this cluster would not be noticed: run only this one")
-    if not config.raft.peers:
+    if not (old_addresses or config.raft.peers):
         warnings.append("no old node was asked whether it is running: make sure that none is")
-    return Setup(node, key, key_state, config, warnings=tuple(warnings), newest=newest)
+    warnings += plan_restored_settings(config, cluster, shared).warnings
+    # A repeated recovery would otherwise keep the configuration of the first attempt.
+    row = None
+    if rollback is not None or shared is not archived:
+        row = seal_shared_config(shared, key, (head.cluster_id, cluster))
+    return Setup(node, key, key_state, config, shared.backup.storage, tuple(warnings), row, newest)
+
+
+def _plan_backups(
+    shared: SharedConfig, given: GivenDestination, edited: model.Config | None
+) -> tuple[SharedConfig, list[str]]:
+    """Return `shared` with backups that are on and have a destination, and the plan's warnings.
+
+    Raises:
+        UsageError: The only destination would be a bucket for which the node has no credentials.
+    """
+    warnings = []
+    url = format_destination(given.storage)
+    if not shared.backup.storage:
+        if given.storage.access_key_id is not None and not given.keeps_credentials:
+            raise UsageError(
+                f"the recovered cluster would have no credentials for its backups to {url}: "
+                "nothing was changed",
+                hint="give an access key that may write there, and add --keep-s3-credentials",
+            )
+        storage = replace(given.storage, name=parse_destination(url).name)
+        shared = replace(shared, backup=turn_on_backups(shared.backup, storage))
+        warnings.append(f"the old backup settings were not shared, so backups will go to {url}")
+    elif not shared.backup.enabled:
+        shared = replace(shared, backup=replace(shared.backup, enabled=True))
+        warnings.append("backups were turned off in the old cluster, and will be on again")
+    if given.keeps_credentials:
+        check_uses_shared_destinations(edited)
+        shared = keep_credentials(shared, given.storage)
+        warnings.append(describe_kept_credentials(given.storage))
+    return shared, warnings
 
 
 def _plan_key_state(key: BackupKey, backup_key_ids: Sequence[str]) -> KeyState:

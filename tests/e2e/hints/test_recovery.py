@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from heroctl_core import outline
+from heroctl_core.backup.naming.names import build_archive_name
 from tests.harness.operators.operated_site import (
     HOUR_S,
     YES,
@@ -487,3 +489,19 @@ def test_recovery_with_a_damaged_newest_snapshot(
         {"another copy": lambda: all(each() for each in (put_back, *segments))}
     ) as operator:
         operator.resolve_refusal("that snapshot has revision", *new.recover_command)
+
+
+def test_recovery_turns_backups_on_again(
+    site: OperatedSite, node: SiteMachine, new: SiteMachine
+) -> None:
+    node.share_backups(enabled=False, continuous=None)
+    node.must("snapshot", "save", "last.tar.gz")
+    node.kill()
+    saved = outline(site.directory / "last.tar.gz")
+    head = saved.manifest.header
+    position = head.cluster_name, head.cluster_id, 1, head.revision, head.created_ms
+    shutil.copy(
+        site.directory / "last.tar.gz", site.store / build_archive_name(*position, saved.sha256)
+    )
+    recover(new, "--others-destroyed")
+    wait(lambda: [*site.store.glob("*-g2-*.tar.gz")], every_s=0.1)

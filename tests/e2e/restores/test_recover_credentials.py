@@ -6,6 +6,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+import yaml
 
 from heroctl_core import ControlPlane
 from heroctl_core.base.files import write_atomic
@@ -101,3 +102,32 @@ def test_given_destination_is_called_by_its_url(heroctl: CheckedCli, tmp_path: P
     second = tmp_path / "second"
     options = ("--key-file", tmp_path / "key", "--config", tmp_path / "server.yaml")
     assert f"error: {second}: " in heroctl("recover", second, *options, code=10)
+
+
+def test_cluster_without_shared_settings_is_backed_up_to_the_given_bucket(
+    tmp_path: Path, heroctl: CheckedCli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.2)
+    [new] = EmptySite(tmp_path, find_loopback_addresses("new")).machines
+    key = tmp_path / "key"
+    generate_key_file(key)
+    with s3_server(tmp_path) as bucket:
+        backup = {"enabled": True, "storage": yaml.safe_load(bucket.format_yaml_entry())}
+        with ControlPlane.open(data_dir=tmp_path / "old", key_file=key, backup=backup) as plane:
+            plane.backups.run()
+        keys = tmp_path / "s3.keys"
+        secret = f"AWS_SECRET_ACCESS_KEY={bucket.secret_access_key}"
+        write_atomic(keys, f"AWS_ACCESS_KEY_ID={bucket.access_key_id}\n{secret}\n".encode())
+        command = (
+            *("recover", "s3://backups/prod/", "--endpoint", bucket.endpoint_url),
+            *("--s3-ca-file", bucket.ca_file, "--s3-credentials", keys, "--key-file", key),
+            *("--config", new.config_file, "--address", new.raft, DESTROYED),
+            *("--yes", "--confirm-cluster", "heroctl"),
+        )
+        assert f"add {KEEP}" in heroctl(*command, code=2)
+        assert not new.config_file.exists()
+
+        assert "backups will go to s3://backups/prod/" in heroctl(*command, KEEP)
+        with ControlPlane.open(new.config_file) as plane:
+            assert plane.config.backup.continuous and plane.config.backup.test_restore.enabled
+            wait(lambda: [*bucket.directory.glob("prod/*-g2-*.tar.gz")])

@@ -386,9 +386,10 @@ def test_recover_from_an_archive_of_release_0_5_0(
     assert done.code == 2 and "has backups of heroctl, prod" in done.err
     done = cli(*command, "--cluster", "heroctl", stdin=vector["backup_key"])
     assert done.code == 0, done.err
-    assert "backups and alerts are off" in done.err and "no old node was asked" in done.err
+    assert f"backups will go to {backups}" in done.err and "no old node was asked" in done.err
     with ControlPlane.open(machine.config_file) as plane:
-        assert len(plane.jobs.list()) == 3 and not plane.config.backup.enabled
+        assert len(plane.jobs.list()) == 3 and plane.config.backup.enabled
+        assert [storage.path for storage in plane.config.backup.storage] == [backups]
 
 
 @pytest.mark.process
