@@ -235,6 +235,24 @@ def test_unreadable_snapshot_of_a_replaced_timeline_does_not_block(site: Shortfa
     assert site.recover() == "a"
 
 
+def test_time_does_not_select_a_rehearsal_because_the_real_snapshot_is_unreadable(
+    site: ShortfallSite,
+) -> None:
+    site.is_continuous = False
+    site.locations = [site.far.location]
+    rehearsal = restore(site.cluster, 7, 10_000)
+    rehearsal.time_ms += 10_000
+    rehearsal.apply_random_changes(1)
+    site.far.store_snapshot(rehearsal)
+    real = restore(site.cluster, 8, 20_000)
+    real.lineage = (*site.cluster.lineage, (3, "08" * 8))
+    real.time_ms += 2 * HOUR_MS
+    real.apply_random_changes(1)
+    site.far.store_snapshot(real)
+    fail_object(site.far.snapshots, site.snapshot, ERRORS[0])
+    assert site.snapshot in site.refuse(at_ms=site.cluster.time_ms + HOUR_MS).message
+
+
 def test_unreadable_segment_blocks_if_its_timeline_continued_after_it_was_replaced(
     site: ShortfallSite,
 ) -> None:
