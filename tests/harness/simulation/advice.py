@@ -12,7 +12,7 @@ from .site import YES, CommandResult, SimulatedSite, SiteMachine
 from .threads import let_time_pass
 
 _ALERTS_MAX: Final = 5
-_HINTS_MAX: Final = 2
+_HINTS_MAX: Final = 3
 _EFFECT_S: Final = 6  # The status follows a command within this time.
 _COMMAND: Final = re.compile(r"heroctl ([a-z].*?)(?=[;,)]|\. | or |$)", re.MULTILINE)
 _OPTION: Final = re.compile(r"--allow-older|--timeline [0-9a-f][\w-]+")
@@ -48,10 +48,15 @@ def follow_hints(site: SimulatedSite, machine: SiteMachine, command: str) -> Com
         hint = result.stderr.partition("\nhint: ")[2]
         # A cluster that this one could join no longer exists when advice is followed.
         commands = [each for each in _COMMAND.findall(hint) if not each.startswith("join")]
-        if option := _OPTION.search(hint):
+        if "with --online" in hint and command.startswith("snapshot restore "):
+            command = command.replace("--others-destroyed", "--online")
+        elif option := _OPTION.search(hint):
             command += f" {option[0]}"
         elif commands:
             command = commands[0]
+            if f"{command}, then heroctl " in hint:
+                _run_completed(site, machine, command)
+                command = commands[1]
         else:
             break
         result = _run_completed(site, machine, command)
@@ -64,7 +69,7 @@ def _run_completed(site: SimulatedSite, machine: SiteMachine, command: str) -> C
     if not command.startswith("snapshot restore "):
         return machine.run(command)
     command = command.replace("snapshot restore", f"snapshot restore {YES}")
-    if "--online" in command:
+    if "--online" in command or "--force-bootstrap" in command:
         return machine.run(command)
     machine.kill()
     result = machine.run(command)

@@ -10,7 +10,7 @@ The operator does only what HeroCtl prints. Each violation starts with the prope
 - "silent loss": a stored write is lost only if a plan or an alert showed that.
 - "two clusters": of two rival recoveries, at most one is confirmed and unpaused.
 
-Each cluster has only one node.
+restore_rule.py has the properties of every single restore. Each cluster has only one running node.
 """
 
 from __future__ import annotations
@@ -20,18 +20,23 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from itertools import count
+from pathlib import Path
 from random import Random
 from typing import Final
 
 from heroctl_core.backup.naming.names import build_archive_name, build_segment_name
 from heroctl_core.backup.storage.factory import CHANGES, CLAIMS
+from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.codec import pack_canonical
 from heroctl_core.errors import HeroctlError
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.change_segment import SegmentHeader
+from heroctl_core.state.commands import PutJob
 
 from .advice import follow_alerts, follow_hints
+from .restore_rule import EMERGENCY_FILE, RestoreRule
 from .site import CLUSTER, YES, SimulatedSite, SiteMachine
 from .threads import let_time_pass, skip_time
 
@@ -48,6 +53,13 @@ _EVENT_WEIGHTS: Final = {
     "recover": 3,
     "discard_attempt": 2,
     "race_recoveries": 2,
+}
+# One of these ends each history.
+_RESTORE_WEIGHTS: Final = {
+    "restore_snapshot": 3,
+    "restore_present_time": 2,
+    "recover_earlier_state": 1,
+    "force_bootstrap": 3,
 }
 _DAMAGE_ALERTS: Final = frozenset({"backup_damaged", "revisions_lost", "copy_missing"})
 _LOSS_ALERTS: Final = frozenset({"changes_wrong", "timeline_conflict", "restore_missed_writes"})
@@ -67,23 +79,30 @@ class OperationsModel:
         self._buckets = {name: name for name in ("far", "near")[: random.randint(1, 2)]}
         self._former_buckets: list[str] = []
         self._machine = site.create_cluster(self._buckets)
-        self._stored = set[str]()  # The writes that a flush has reported as stored.
+        # Tokens have their own draws, so that they leave the events of recorded seeds unchanged.
+        self._token_random = Random(repr(random.getstate()))
+        self._rule = RestoreRule(site, self._token_random, stats)
+        site.check_restore = self._rule.check
         self._has_damage = False
         self._had_outage = False  # A restore may then have missed the node's own bookkeeping.
 
     def run(self) -> None:
-        site = self._site
         random = self._random
         let_time_pass(2)  # The first snapshot is automatic.
         self._check_backups_continue()
+        self._first_snapshot = self._save_snapshot()
         for event in random.choices([*_EVENT_WEIGHTS], [*_EVENT_WEIGHTS.values()], k=_EVENTS):
-            self._draw_bucket_trouble()
-            site.record(event)
-            getattr(self, event)()
-            self._check_backups_continue()
-            self._end_bucket_trouble()
-            self._stats[f"real {event}"] += 1
+            self._run_event(event)
+        self._run_event(*random.choices([*_RESTORE_WEIGHTS], [*_RESTORE_WEIGHTS.values()]))
         self._check_final_state()
+
+    def _run_event(self, event: str) -> None:
+        self._draw_bucket_trouble()
+        self._site.record(event)
+        getattr(self, event)()
+        self._check_backups_continue()
+        self._end_bucket_trouble()
+        self._stats[f"real {event}"] += 1
 
     # -- Events
 
@@ -179,7 +198,7 @@ class OperationsModel:
         self._follow_advice()
         if sequel == "idle" and self._find_lost_writes() and not self._has_damage:
             self._site.fail("needless loss: the first advice gave up the stored writes")
-        self._stored -= self._find_lost_writes()
+        self._rule.stored -= self._find_lost_writes()
         self._check_latest_state()
 
     def restore_in_place(self) -> None:
@@ -189,15 +208,15 @@ class OperationsModel:
 
     def undo_write(self) -> None:
         """Restore the state before the last write."""
-        kept = {*self._stored}
+        kept = {*self._rule.stored}
         revision = self._machine.node.revision
         self._check_backups_continue()
-        self._stored = kept
+        self._rule.stored = kept
         self._restore_production(f"--online --before {revision + 1}")
 
-    def recover(self) -> None:
+    def recover(self, point: str = "") -> None:
         self._lose_machine()
-        self._machine, output = self._recover_machine("--others-destroyed")
+        self._machine, output = self._recover_machine(f"--others-destroyed {point}")
         self._machine.start()
         if not self._site.down and not self._wait_until(self._machine.is_active):
             self._site.fail("needless refusal: the only recovery did not confirm itself")
@@ -243,7 +262,87 @@ class OperationsModel:
         loser.kill()
         self._finish_restore(output + second_output)
 
+    def restore_snapshot(self) -> None:
+        """Restore a named snapshot as the guide does, and then perhaps another one."""
+        random = self._random
+        snapshots = [self._first_snapshot]
+        for _ in range(2):
+            snapshots.append(self._save_snapshot())
+            self._rule.change_token(self._machine.node)
+            self._check_backups_continue()
+        snapshots.append(self._save_snapshot())  # Restoring this one second is an undo.
+        for number, (file, stored) in enumerate(random.sample(snapshots, random.randint(1, 2))):
+            option = random.choice(("--online", "--others-destroyed"))
+            self._write()
+            self._rule.stored = {*stored}
+            if random.random() < 0.15:
+                option += " --revive-tokens"
+            # The first snapshot may name destinations that the cluster has left.
+            if not number and file != self._first_snapshot[0] and random.random() < 0.4:
+                self._site.record(f"{file.name} into an empty directory")
+                self._machine.discard_data()
+                command = f"snapshot restore {file} --others-destroyed"
+                self._finish_restore(self._restore(self._machine, command))
+            else:
+                self._site.record(f"{file.name} {option}")
+                self._restore_production(f"{file} {option}")
+
+    def restore_present_time(self) -> None:
+        """Request a time after the last stored change, just after a write that is only on disk."""
+        self._write()
+        option = f"--at {rfc3339(int(time.time() * 1000))}"
+        route = self._random.choice(("--online", "--others-destroyed", "recover"))
+        self._site.record(route)
+        if route == "recover":
+            self.recover(option)
+        else:
+            self._restore_production(f"{option} {route}")
+
+    def recover_earlier_state(self) -> None:
+        """Lose the machine, and recover the state before the last change of a token."""
+        kept = {*self._rule.stored}
+        revision = self._machine.node.revision
+        self._rule.change_token(self._machine.node)
+        self._check_backups_continue()
+        self._rule.stored = kept
+        self.recover(f"--before {revision + 1}")
+
+    def force_bootstrap(self) -> None:
+        """Run the README's two commands on a follower that has outlived its two peers.
+
+        It has either a write that it does not know to be committed, or none of the last ones.
+        """
+        machine = self._machine
+        if self._random.random() < 0.5:
+            self._site.record("after a power failure")
+            name = f"job-{next(self._numbers)}"
+            self._rule.record_write(name, machine.node.revision + 1)
+            machine.kill()
+            machine.become_survivor(PutJob(name, pack_canonical({}), {}, None))
+        else:
+            self._site.record("on the wrong survivor")
+            machine.save_image()
+            for _ in range(2):
+                self._check_backups_continue()
+            machine.load_image()
+            machine.become_survivor()
+        if self._random.random() < 0.5:
+            self._site.record("it runs")
+            machine.start(wait_s=3)
+        file = self._site.directory / f"{EMERGENCY_FILE}.tar.gz"
+        machine.require(f"snapshot save {file}")
+        output = self._restore(machine, f"snapshot restore {file} --force-bootstrap")
+        if not machine.is_running:
+            machine.start()
+        self._finish_restore(output)
+
     # -- Steps
+
+    def _save_snapshot(self) -> tuple[Path, set[str]]:
+        """Return a new snapshot, and the stored writes that it has."""
+        file = self._site.directory / f"saved-{self._machine.node.revision}.tar.gz"
+        self._machine.require(f"snapshot save {file}")
+        return file, {*self._rule.stored}
 
     def _draw_bucket(self) -> str:
         return self._random.choice(sorted(self._buckets.values()))
@@ -272,7 +371,11 @@ class OperationsModel:
 
     def _write(self) -> str:
         name = f"job-{next(self._numbers)}"
-        self._machine.node.jobs.put(name, {})
+        node = self._machine.node
+        if self._token_random.random() < 0.5:
+            self._rule.change_token(node)
+        node.jobs.put(name, {})
+        self._rule.record_write(name, node.revision)
         return name
 
     def _lose_machine(self) -> None:
@@ -325,7 +428,7 @@ class OperationsModel:
             if "POSSIBLE DATA LOSS" not in output:
                 self._wait_for_loss_alert()
             self._follow_advice()
-            self._stored -= self._find_lost_writes()
+            self._rule.stored -= self._find_lost_writes()
             self._stats["reported losses"] += 1
         self._check_latest_state()
 
@@ -346,7 +449,7 @@ class OperationsModel:
 
     def _find_lost_writes(self) -> set[str]:
         machine = self._machine.node._runtime.machine
-        return {name for name in self._stored if machine.get("jobs", name) is None}
+        return {name for name in self._rule.stored if machine.get("jobs", name) is None}
 
     def _list_reachable_destinations(self) -> list[str]:
         return [name for name, bucket in self._buckets.items() if bucket not in self._site.down]
@@ -373,7 +476,8 @@ class OperationsModel:
             self._check_snapshot_is_stored()
         elif not self._wait_until(lambda: reachable.isdisjoint(backup.flush().behind)):
             self._site.fail(f"no backup: {backup.flush().behind} with {self._read_alert_names()}")
-        self._stored.add(name)
+        self._rule.stored.add(name)
+        self._rule.record_upload(self._machine.node.view(), [self._buckets[d] for d in reachable])
         self._read_alert_names()
 
     def _check_snapshot_is_stored(self) -> None:
@@ -402,7 +506,7 @@ class OperationsModel:
         request = RecoveryRequest(destination=destination, allow_older=self._has_damage)
         try:
             with repository.recover(request) as state, open_archive(state.path, keys) as archive:
-                missing = self._stored - dict(archive.records("jobs")).keys()
+                missing = self._rule.stored - dict(archive.records("jobs")).keys()
         except HeroctlError as error:
             self._site.fail(f"wrong state: --latest is refused: {error}")
         if missing:

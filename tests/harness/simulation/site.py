@@ -16,7 +16,14 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
+from contextlib import (
+    ExitStack,
+    closing,
+    contextmanager,
+    redirect_stderr,
+    redirect_stdout,
+    suppress,
+)
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -35,9 +42,17 @@ from heroctl_core.config.model import Storage
 from heroctl_core.errors import PartialCopy, StorageUnavailable
 from heroctl_core.node.opening import wait_for_quorum
 from heroctl_core.raft import runtime
+from heroctl_core.raft.datadir.checks import read_header
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import read_stored_state
+from heroctl_core.raft.log.entries import MEMBERSHIP, encode_commands
 from heroctl_core.raft.log.entry_log import RaftLog
+from heroctl_core.raft.members.membership import MemberSpec
 from heroctl_core.raft.network import callers
 from heroctl_core.raft.network.transport import Transport
+from heroctl_core.state.commands import Command
+from heroctl_core.state.envelope import Envelope, encode
+from heroctl_core.state.machine import View
 from heroctl_core.values.alerts import Alert
 
 from ..in_memory.memory_storage import MemoryStorage
@@ -81,6 +96,7 @@ class SimulatedSite:
         slow: The buckets whose listings take several seconds.
         down: The buckets that answer every request with an error.
         refuses_upload: Whether the buckets refuse to store an object of this name.
+        check_restore: Receives each successful restore, with the states before and after it.
         events: What has happened, for the message of a violation.
     """
 
@@ -92,6 +108,7 @@ class SimulatedSite:
         self.slow = set[str]()
         self.down = set[str]()
         self.refuses_upload: Callable[[str], bool] = lambda _: False
+        self.check_restore: Callable[[str, View | None, View], None] | None = None
         self.events: list[str] = []
         self.machines: dict[str, SiteMachine] = {}
 
@@ -160,15 +177,20 @@ class SiteMachine:
         self.directory = site.directory / self.name
         self.directory.mkdir()
         self._config_file = self.directory / "server.yaml"
+        self._data_dir = self.directory / "data"
         self._node: ControlPlane | None = None
         self.is_dead = False
+
+    @property
+    def is_running(self) -> bool:
+        return self._node is not None
 
     @property
     def node(self) -> ControlPlane:
         assert self._node is not None, f"{self.name} is not running"
         return self._node
 
-    def start(self) -> None:
+    def start(self, wait_s: float = 30) -> None:
         """Start the node as `heroctl server` does, but serve only its Unix socket."""
         config = load_with_origins(self._config_file).config
         self.is_dead = False
@@ -176,7 +198,7 @@ class SiteMachine:
             self._node = ControlPlane(config, alone=False, bootstrap=False)
             self._node._node_runner.start()
             self._node._serving.listen(config, on_socket=True, on_network=False)
-        wait_for_quorum(self._node._runtime, 30)
+        wait_for_quorum(self._node._runtime, wait_s)
 
     def kill(self) -> None:
         """Stop the node without letting it upload anything more."""
@@ -194,21 +216,71 @@ class SiteMachine:
 
     def boot_image(self) -> None:
         """Roll the machine back to its image."""
+        self.load_image()
+        self.start()
+
+    def load_image(self) -> None:
+        """Stop the machine, and replace its disk with the image."""
         self.kill()
         shutil.rmtree(self.directory)
         self.directory.with_suffix(".image").rename(self.directory)
-        self.start()
+
+    def discard_data(self) -> None:
+        """Stop the machine, and delete its data directory."""
+        self.kill()
+        shutil.rmtree(self._data_dir)
+
+    def become_survivor(self, *commands: Command) -> None:
+        """Rewrite the stopped node's log as that of a follower whose two peers are lost.
+
+        The leader has acknowledged `commands`, but the power failed before this node learned that.
+        """
+        with closing(DataDirectory.open_existing(self._data_dir)) as data_dir:
+            assert data_dir.header is not None
+            directory = data_dir.generation_directory
+            stored = read_stored_state(directory, data_dir.header, include_uncommitted=True)
+            members = stored.configuration
+            for number in (1, 2):
+                peer = MemberSpec(f"lost-{number}", f"127.0.0.1:{19_000 + number}", voter=True)
+                members = members.with_member(f"{number}" * 32, peer)
+            now_ms = int(time.time() * 1000)
+            with closing(RaftLog.open(directory / "log")) as raft_log:
+                term = raft_log.last_term
+                raft_log.append(bytes([MEMBERSHIP]) + members.encode(), stored.index + 1, term)
+                raft_log.set_commit(raft_log.last_index)
+                for command in commands:
+                    envelope = encode(Envelope(os.urandom(16), now_ms, "root", "test", command))
+                    entry = encode_commands(now_ms, [envelope])
+                    raft_log.append(entry, raft_log.last_index + 1, term)
+                raft_log.sync()
 
     def run(self, command: str) -> CommandResult:
         """Run `heroctl COMMAND` without a terminal."""
         stdout = io.StringIO()
         stderr = io.StringIO()
         os.environ["HEROCTL_CONFIG"] = str(self._config_file)
+        is_restore = command.startswith(("recover ", "snapshot restore "))
+        check = self._site.check_restore if is_restore else None
+        before = self._read_state() if check else None
         with redirect_stdout(stdout), redirect_stderr(stderr):
             code = main.run(shlex.split(command))
         result = CommandResult(code, stdout.getvalue(), stderr.getvalue())
         log.info("%s$ heroctl %s\n%s%s", self.name, command, result.stderr, result.stdout)
+        if check and not code:
+            after = self._read_state()
+            assert after is not None
+            check(command, before, after)
         return result
+
+    def _read_state(self) -> View | None:
+        """Return the state after the whole log, or None if the machine has none."""
+        if self._node is not None and self._node.status().raft.role == "leader":
+            return self._node._runtime.machine.view()
+        if not (current := self._data_dir / "CURRENT").exists():
+            return None
+        directory = self._data_dir / "generations" / current.read_text().strip()
+        header = read_header(directory / "header.json")
+        return read_stored_state(directory, header, include_uncommitted=True).machine.view()
 
     def require(self, command: str) -> CommandResult:
         """Run a command that has no reason to fail."""

@@ -26,8 +26,13 @@ from heroctl_core.backup.runs import scheduler
 from heroctl_core.backup.storage import s3_errors, watchdog
 from heroctl_core.backup.storage.watchdog import Watchdog
 from heroctl_core.errors import StorageDenied
+from heroctl_core.node.restores import offline
 from heroctl_core.node.restores.confirmation import Confirmer
-from heroctl_core.recovery.planning import confirmation_rules
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.stored_state import StoredState, read_stored_state
+from heroctl_core.recovery.applying import execution
+from heroctl_core.recovery.planning import confirmation_rules, credentials, plan
+from heroctl_core.recovery.planning.credentials import TokenEvidence
 from heroctl_core.recovery.source import discovery, shortfalls
 from heroctl_core.recovery.source.recovery_run import RecoveryRun
 from heroctl_core.recovery.source.replay import Replay
@@ -66,6 +71,14 @@ def _trust_repeated_denial(
         with suppress(StorageDenied):
             storage.put_bytes(segment.name, data)
     return True
+
+
+def _read_committed_state(data_dir: DataDirectory) -> StoredState:
+    """Omit the log's uncommitted entries, so that no later check can tell."""
+    assert data_dir.header is not None
+    directory = data_dir.generation_directory
+    stored = read_stored_state(directory, data_dir.header, include_uncommitted=False)
+    return replace(stored, index=stored.last_index, term=stored.last_term)
 
 
 def _return(value: object) -> Callable[..., object]:
@@ -144,6 +157,16 @@ OPERATIONS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] 
     "backup-last-timeline": (timelines, "find_surviving_timelines", lambda found: found[:1]),
     "backup-override": (confirmation_rules, "find_overridable_claims", _return([])),
     "backup-overridden": (Confirmer, "_may_be_overridden", _return(False)),
+    # A restore loses no write and revives no token. Each of these restores a rule of 0.12.0.
+    "restore-whole-log": (offline, "read_whole_log", _read_committed_state),
+    "restore-survivor": (plan, "refuse_outdated_survivor", _return(())),
+    "restore-unreachable": (shortfalls, "is_unreadable_by_design", _return(True)),
+    "restore-stored-end": (RecoveryRun, "_check_stored_changes_reach_target_time", _return([])),
+    "restore-own-revocations": (execution, "compare_with_target", _return(TokenEvidence())),
+    "restore-stored-revocations": (TokenEvidence, "add_stored_state", lambda found, *_: found),
+    # Across an earlier restore, the audit log tells a revoked token from a rolled-back one.
+    "restore-audit-log": (credentials._History, "revokes", _return(False)),
+    "restore-undo": (credentials._History, "explains", _return(False)),
 }
 
 # Only the simulation of failing requests needs these. Each restores a rule of release 0.8.0.
