@@ -24,11 +24,19 @@ CAUGHT_BY = {
     "backup-collision": (13, "silent loss"),
     "backup-junk": (7, "no backup"),
     "backup-moved": (326770988, "false alarm"),
-    "backup-slow": (25, "needless refusal"),
+    "backup-slow": (25, "dead end"),
     "backup-restore-snapshot": (11, "no backup"),
     "backup-last-timeline": (0, "wrong state"),
     "backup-override": (0, "dead end"),
     "backup-overridden": (271, "two clusters"),
+    "restore-whole-log": (0, "lost write"),
+    "restore-survivor": (41, "lost write"),
+    "restore-unreachable": (2, "lost write"),
+    "restore-stored-end": (14, "lost write"),
+    "restore-own-revocations": (22, "revived token"),
+    "restore-stored-revocations": (22, "revived token"),
+    "restore-audit-log": (36, "revived token"),
+    "restore-undo": (2, "needless revocation"),
 }
 
 
@@ -66,6 +74,13 @@ def test_all_commands_name_the_same_last_revision(worker: Executor, seed: int) -
 def test_a_status_that_ignores_findings_is_caught(worker: Executor) -> None:
     run = worker.submit(run_site, "agreement", 0, "backup-evidence").result()
     assert str(run.violation).startswith("disagreement")
+
+
+@pytest.mark.parametrize("seed", [22, 41])
+def test_restores_keep_writes_and_revocations(worker: Executor, seed: int) -> None:
+    run = worker.submit(run_site, "operations", seed).result()
+    assert run.violation is None, run.command()
+    assert run.stats["restores without a permission"] and run.stats["checks of revoked tokens"]
 
 
 def test_a_seed_repeats(worker: Executor) -> None:

@@ -266,9 +266,10 @@ class OperationsModel:
         """Restore a named snapshot as the guide does, and then perhaps another one."""
         random = self._random
         snapshots = [self._first_snapshot]
-        for _ in range(2):
+        for name in ("first", "second"):
             snapshots.append(self._save_snapshot())
             self._rule.change_token(self._machine.node)
+            self._rule.change_token(self._machine.node, name)  # Nobody revokes this new one.
             self._check_backups_continue()
         snapshots.append(self._save_snapshot())  # Restoring this one second is an undo.
         for number, (file, stored) in enumerate(random.sample(snapshots, random.randint(1, 2))):

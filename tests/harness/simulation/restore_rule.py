@@ -81,9 +81,9 @@ class RestoreRule:
         for secret in self._secrets.values():
             secret.witness = secret.witness or name
 
-    def change_token(self, node: ControlPlane) -> None:
+    def change_token(self, node: ControlPlane, name: str | None = None) -> None:
         """Create, delete or replace a token. A deleted one may later return under its name."""
-        name = self._random.choice(_TOKEN_NAMES)
+        name = name or self._random.choice(_TOKEN_NAMES)
         tokens = node.acl.tokens
         old = _list_secret_hashes(node.view()).get(name)
         if old is None:
