@@ -53,7 +53,8 @@ def test_writes_at_the_other_destination_are_recovered_or_reported(
     assert plan["archive_revision"] >= last and "possible_loss" not in plan
 
     far.rename(away)
-    assert heroctl(*recover, *options).startswith("POSSIBLE DATA LOSS: far: ")
+    assert run([*map(str, (*recover, *options))]) == 10
+    assert heroctl(*recover, *options, "--allow-older").startswith("POSSIBLE DATA LOSS: far: ")
     with ControlPlane.open(new.config_file, socket=True) as plane:
         plane.serve()
         heroctl("cluster", "resume", "--others-destroyed")

@@ -158,7 +158,7 @@ def test_recovery_sends_one_request_to_a_hanging_destination(
     )
     repository = BackupRepository([Location(far, far), near.location], "shop", [KEY])
     try:
-        with repository.recover(RecoveryRequest(), reporter) as state:
+        with repository.recover(RecoveryRequest(allow_older=True), reporter) as state:
             assert state.possible_loss[0].startswith(f"far: no response within {GIVE_UP_AFTER_S:g}")
             assert state.stored_ends is not None and "far" in state.stored_ends.warnings[0]
     finally:

@@ -18,7 +18,7 @@ from heroctl_core import ControlPlane
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
-from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.clock import rfc3339, rfc3339_ms
 from heroctl_core.base.files import lock_dir
 from heroctl_core.config import model
 from heroctl_core.errors import Unreachable
@@ -90,16 +90,15 @@ def test_at_includes_changes_up_to_that_time(
     """A time without a zone is local time."""
     end_ms = cluster.machine.time_ms
     monkeypatch.setenv("TZ", "UTC")
-    for time in (rfc3339(end_ms), rfc3339(end_ms).removesuffix("Z")):
+    for time in (rfc3339_ms(end_ms), rfc3339_ms(end_ms).removesuffix("Z")):
         done = cli("snapshot", "restore", "--at", time, "--dry-run", "-o", "json")
         assert json.loads(done.out)["archive_revision"] == cluster.machine.revision, done.err
 
 
-def test_future_time_causes_a_warning(cli: Callable[..., Any], cluster: ChangingCluster) -> None:
+def test_future_time_is_refused(cli: Callable[..., Any], cluster: ChangingCluster) -> None:
     """The cause is usually a wrong time zone, and the newest state includes the mistake."""
     done = cli("snapshot", "restore", "--at", "2999-01-01T00:00:00", "--dry-run")
-    assert done.code == 0
-    assert "is in the future, so this is the newest state" in done.err
+    assert done.code == 2 and "is in the future" in done.err and "add Z for UTC" in done.err
     past = rfc3339(cluster.machine.time_ms)
     assert "in the future" not in cli("snapshot", "restore", "--at", past, "--dry-run").err
 
@@ -197,7 +196,8 @@ def test_export_without_a_node_writes_an_ordinary_archive(
     assert outline(file).sha256 == result["sha256"]
     at = rfc3339(cluster.machine.time_ms)
     done = cli(
-        "snapshot", "export", "--at", at, "--timeline", result["timeline"], "--overwrite", file
+        *("snapshot", "export", "--at", rfc3339_ms(cluster.machine.time_ms)),
+        *("--timeline", result["timeline"], "--overwrite", file),
     )
     assert done.out.startswith(f"exported revision {revision} of {at} to {file}")
 
@@ -294,7 +294,10 @@ def test_end_of_the_stored_changes_does_not_precede_the_result(
     cli: Callable[..., Any], cluster: ChangingCluster, tmp_path: Path
 ) -> None:
     later = rfc3339(cluster.machine.time_ms + 60_000)
-    done = cli("snapshot", "export", "--at", later, tmp_path / "out")
+    export = "snapshot", "export", "--at", later, tmp_path / "out"
+    refused = cli(*export)
+    assert refused.code == 9 and "--allow-older" in refused.err and not export[-1].exists()
+    done = cli(*export, "--allow-older")
     assert done.code == 0 and "POSSIBLE DATA LOSS: stored changes end" in done.err
     assert "POSSIBLE DATA LOSS" not in done.out
 
@@ -307,7 +310,9 @@ def test_empty_mount_point_beside_another_destination_may_have_later_writes(
     added = f"{{type: local, name: disk, path: {disk}}}"
     config.write_text(config.read_text().replace("storage: [", f"storage: [{added}, "))
     plan = "snapshot", "restore", "--dry-run"
-    latest = cli(*plan, "--latest")
+    refused = cli(*plan, "--latest")
+    assert refused.code == 9 and "mount its disk" in refused.err
+    latest = cli(*plan, "--latest", "--allow-older")
     assert latest.code == 0
     assert latest.out.startswith("POSSIBLE DATA LOSS: there is no snapshot of this cluster at disk")
     refused = cli(*plan, "--at", rfc3339(cluster.machine.time_ms + 60_000))

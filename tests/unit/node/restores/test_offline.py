@@ -106,6 +106,10 @@ def test_restore_replaces_a_log_that_cannot_be_applied(
     index = break_log(node, entry)
     (old,) = node.path.glob("generations/*")
     old_files = files_of(old)
+    if force:  # The archive was saved without a quorum, and before the last write that applies.
+        with pytest.raises(RecoveryError, match="this node may have writes"):
+            restore(archive, node.local(), RestoreOptions(force_bootstrap=True))
+        archive, archived = node.save(tmp_path / "emergency.tar.gz"), before
     report = restore(archive, node.local(), RestoreOptions(force_bootstrap=force))
     assert rows(node.view()) == archived
     assert files_of(old) == old_files
