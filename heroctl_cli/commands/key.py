@@ -27,7 +27,6 @@ from ..setup.key_node import load_node_config
 from ..setup.keys import load_keys_for_kit, read_backup_key, read_external_copy, write_kit
 from ..terminal import output
 from .key_change import finish_key_change, install_kit, write_new_kit
-from .key_rotate import rotate_secrets_key
 
 
 @click.command(
@@ -124,7 +123,21 @@ def _write_recovery_kit(file: str) -> None:
     )
 
 
-command = click.Group(
+class _KeyGroup(click.Group):
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Resolve the command name, and name both commands that `rotate` could mean."""
+        if args[0] == "rotate" and not ctx.resilient_parsing:
+            raise UsageError(
+                "no such command 'rotate'",
+                hint="to replace the cluster key, as after a leak: heroctl key change KIT; to "
+                "replace only the internal data key of the secrets: heroctl secret reencrypt",
+            )
+        return super().resolve_command(ctx, args)
+
+
+command = _KeyGroup(
     "key",
     help="""If the cluster key or a recovery kit has leaked, change the key:
 
@@ -144,6 +157,5 @@ command = click.Group(
         write_new_kit,
         install_kit,
         finish_key_change,
-        rotate_secrets_key,
     ],
 )

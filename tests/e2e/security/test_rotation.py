@@ -81,7 +81,7 @@ def test_rotation_resumes_after_leader_kill(cluster: LocalCluster) -> None:
             left: int | bool = True
             # On a busy machine, the rotation may finish before the first check.
             while left is True:
-                rotating = pool.submit(heroctl, "key", "rotate", **command_line)
+                rotating = pool.submit(heroctl, "secret", "reencrypt", **command_line)
                 left = cluster.wait(
                     partial(_count_remaining_or_done, others[1], rotating), "it has begun"
                 )
@@ -92,7 +92,7 @@ def test_rotation_resumes_after_leader_kill(cluster: LocalCluster) -> None:
             ended.set()
         writing.result()
     assert done.returncode == 0, done.stderr
-    assert done.stdout == f"{SECRETS + 1} secrets re-encrypted with a new key\n"
+    assert done.stdout == f"{SECRETS + 1} secrets re-encrypted with a new data key\n"
     cluster.start(leader)
     cluster.wait_ready()
     for node in cluster.nodes.values():

@@ -144,7 +144,7 @@ class ChangingCluster:
         return Transaction([to_operation(job) for job in jobs])
 
     def rotate_data_key(self) -> None:
-        """Re-encrypt every secret and drop the old data key, as `heroctl key rotate` does."""
+        """Re-encrypt every secret and drop the old data key, as `heroctl secret reencrypt` does."""
         both = self._keyring.with_new_key()
         self.apply_command(PutKeyring(both.wrap(KEY)))
         for name, row in list(self.machine.view().items("secrets")):

@@ -122,7 +122,14 @@ def test_selector_filters_a_list(cli: Any, served: ServedNode) -> None:
     assert cli("secret", "list", "--selector", "team=b").code == 2
 
 
-def test_key_rotate_reports_progress_and_finishes(
+def test_key_rotate_is_refused_with_both_of_its_meanings(cli: Any, served: ServedNode) -> None:
+    revision = served.node.revision
+    refused = cli("key", "rotate")
+    assert refused.code == 2 and served.node.revision == revision
+    assert "heroctl key change KIT" in refused.err and "heroctl secret reencrypt" in refused.err
+
+
+def test_secret_reencrypt_reports_progress_and_finishes(
     cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rotation, "_IN_FLIGHT_WRITE_MS", 0)
@@ -131,10 +138,9 @@ def test_key_rotate_reports_progress_and_finishes(
     runner = PeriodicRunner(served.node.rotation.advance, every_s=0.01)
     runner.start()
     try:
-        done = cli("key", "rotate")
+        done = cli("secret", "reencrypt")
     finally:
         runner.close()
-    assert (done.code, done.out) == (0, "3 secrets re-encrypted with a new key\n")
+    assert (done.code, done.out) == (0, "3 secrets re-encrypted with a new data key\n")
     assert "3 of 3 secrets still use the old data key" in done.err
-    assert "the recovery kit stay valid" in done.err
     assert served.node.secrets.get("s1").value == b"x"

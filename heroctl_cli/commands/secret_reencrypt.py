@@ -1,4 +1,4 @@
-"""`heroctl key rotate`: replace the data key that encrypts secrets."""
+"""`heroctl secret reencrypt`: replace the data key that encrypts secrets."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ def _describe_key_rotation_progress(progress: KeyRotationJson) -> str:
 
 
 @click.command(
-    "rotate",
-    help="Re-encrypt the secrets; the recovery kit stays valid. This replaces only the internal "
-    "data key, and waits until the old one is removed. After a leak, use heroctl key change.",
+    "reencrypt",
+    help="Re-encrypt all secrets with a new internal data key, and wait until the old one is "
+    "removed. To replace the cluster key and the recovery kit, use heroctl key change.",
 )
 @connection.add_connection_options
-def rotate_secrets_key(addr: str | None) -> None:
+def reencrypt_secrets(addr: str | None) -> None:
     with connection.connect(addr) as client:
         progress = client.rotation.begin().to_json()
-        output.print_notice("the leader continues the rotation even if this command is interrupted")
+        output.print_notice("the leader continues even if this command is interrupted")
         last_remaining = None
         while not progress["done"]:
             if progress["left"] != last_remaining:
@@ -41,13 +41,9 @@ def rotate_secrets_key(addr: str | None) -> None:
                 output.print_notice(_describe_key_rotation_progress(progress))
             time.sleep(_POLL_S)
             progress = client.rotation.progress().to_json()
-    output.warn(
-        "only the data key was replaced: the cluster key and the recovery kit stay valid. "
-        "If they have leaked, run: heroctl key change KIT"
-    )
     output.print_result(
         progress,
         text=lambda: output.print_line(
-            f"{format_count(progress['secrets'], 'secret')} re-encrypted with a new key"
+            f"{format_count(progress['secrets'], 'secret')} re-encrypted with a new data key"
         ),
     )
