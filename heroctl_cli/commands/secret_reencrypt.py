@@ -26,7 +26,7 @@ def _describe_key_rotation_progress(progress: KeyRotationJson) -> str:
 
 @click.command(
     "reencrypt",
-    help="Re-encrypt all secrets with a new internal data key, and wait until the old one is "
+    help="Re-encrypt all secrets with a new internal data key. This waits until the old one is "
     "removed. To replace the cluster key and the recovery kit, use heroctl key change.",
 )
 @connection.add_connection_options

@@ -364,7 +364,8 @@ def check_schedule(backup: Backup, now_ms: int, next_ms: int | None = None) -> l
         ]
     else:
         off = "automatic backups are off: no scheduled backups are made"
-        findings = [Finding(Level.WARN, "schedule", off, "set backup.enabled: true")]
+        level = Level.FAIL if next_ms else Level.WARN  # A file may be checked before it is used.
+        findings = [Finding(level, "schedule", off, "set backup.enabled: true")]
     gap_ms = schedule.estimate_longest_gap_ms()
     kept_days = RetentionPolicy.from_config(backup).days
     text = f"{kept_days} days, with up to {format_age(gap_ms // 1000)} between two backups"

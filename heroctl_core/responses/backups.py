@@ -182,7 +182,13 @@ class BackupOverviewJson(TypedDict):
     snapshots: list[RedundancyJson]
 
 
+class BackupFailureJson(TypedDict):
+    text: str
+    action: str
+
+
 class BackupStatusJson(BackupOverviewJson):
+    failures: NotRequired[Newer[list[BackupFailureJson]]]  # It is empty while backups work.
     next_run: Time | None
     keys: NotRequired[Newer[list[BackupKeyJson]]]
     recovery_point: NotRequired[Newer[RecoveryPointJson | None]]

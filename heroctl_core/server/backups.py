@@ -9,9 +9,11 @@ from dataclasses import fields
 from typing import Annotated, Any, Final, get_type_hints
 
 from ..base.clock import SystemClock, format_optional_time, rfc3339
-from ..catalogue.access_control.authorization import Actor
+from ..catalogue.access_control.authorization import Actor, check_permission
+from ..catalogue.records.backup_failures import list_backup_failures
 from ..catalogue.records.backup_records import (
     ADDED_LATER,
+    LOCAL_PREFIX,
     Archive,
     Pruned,
     RestoreTest,
@@ -22,7 +24,7 @@ from ..catalogue.records.backup_records import (
 from ..catalogue.records.backup_store import list_damage
 from ..catalogue.records.damage import DamageFinding, parse_finding
 from ..catalogue.records.declarations import RESTORE_TESTS, RUNS
-from ..errors import CommandRejected
+from ..errors import CommandRejected, NotApplied
 from ..responses.backup_waits import has_run_ended, has_test_ended
 from ..responses.backups import (
     ArchiveListJson,
@@ -95,19 +97,23 @@ def start_backup(
 def get_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
     """Return the backup status.
 
-    It includes the copies of each snapshot, compliance with the 3-2-1 rule, the last retention
-    result, the lag of continuous backup, the recovery point and the known damage.
+    `failures` is empty only while backups work. The status also has the copies of each snapshot,
+    compliance with the 3-2-1 rule, the last retention result, the lag of continuous backup, the
+    recovery point and the known damage.
     """
     return build_backup_status(node, actor)
 
 
 def build_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
+    check_permission(actor, "list", "backup", "*")
+    is_current = _catch_up(node)
     overview = node._stored.overview(actor=actor).to_json()
     schedule = node._planned.timetable()
+    node.alerts._evaluate()  # The last evaluation may precede a failure, or its repair.
     status = node.status()
     damage = list_damage(node.backups)
     lag = status.outlook
-    return {
+    report: BackupStatusJson = {
         **overview,
         "next_run": schedule.to_json()["next_at"][0] if schedule.enabled else None,
         "keys": [*node.doctor.keys()],
@@ -119,6 +125,19 @@ def build_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
         },
         "exposure": None if lag is None else lag.to_json(),
     }
+    state = status.to_json(actor)
+    # A node that has just caught up may not have published its mode yet.
+    state["has_quorum"] = is_current and (status.has_quorum or state["mode"] == "STARTING")
+    return {**report, "failures": list_backup_failures(report, state, node.backups.runs())}
+
+
+def _catch_up(node: ApiNode) -> bool:
+    """Wait for an election and for the latest records, and return whether that has succeeded."""
+    try:
+        node.view()
+    except NotApplied:
+        return False
+    return True
 
 
 def _serialize_damage(finding: DamageFinding) -> DamageJson:
@@ -216,7 +235,8 @@ def list_backup_findings(node: ApiNode, actor: Actor) -> FindingListJson:
     actor.check("list", "backup", "*")
     status = node.status()
     lags = status.outlook.exposures if status.outlook else ()
-    names = (name for name in status.destinations if actor.may_see("backup", name))
+    locations = (*status.destinations, LOCAL_PREFIX + status.node)
+    names = (name for name in locations if actor.may_see("backup", name))
     return {"destinations": to_json(read_expectations(node.backups, status.raft, names, lags))}
 
 
@@ -238,7 +258,7 @@ def record_backup_findings(
 
     actor.check("write", "backup", dest)
     status = node.status()
-    if dest not in status.destinations:
+    if dest not in (*status.destinations, LOCAL_PREFIX + status.node):
         raise CommandRejected("not_found", f"there is no destination {dest!r}")
     judgement = Judgement(tuple(map(parse_finding, found)), tuple(map(parse_finding, disproved)))
     if not all(map(is_plausible, judgement.found)):

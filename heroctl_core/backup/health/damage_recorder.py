@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from ...catalogue.records.backup_records import (
+    LOCAL_PREFIX,
     Archive,
     Copy,
     CopyState,
@@ -21,6 +22,7 @@ from ...values.timeline_ids import format_timeline_id
 from ..inventory.destination_records import compute_url_id
 from ..inventory.findings import ExpectedContents, Judgement, build_finding
 from ..naming.names import parse_archive_name
+from ..storage.sources import local_backup_destination
 from .lag import DestinationLag
 
 
@@ -41,9 +43,10 @@ class DamageRecorder:
 
         def read_applicable() -> dict[str, ExpectedContents]:
             recorded = self.read_expectations()
+            local = local_backup_destination(config.node.name, config.node.data_dir)
             return {
                 storage.name: expected
-                for storage in config.backup.storage
+                for storage in (local, *config.backup.storage)
                 if (expected := recorded.get(storage.name)) and is_applicable(storage, expected)
             }
 
@@ -60,7 +63,10 @@ class DamageRecorder:
 def read_expectations(
     backups: Backups, raft: RaftStatus, destinations: Iterable[str], lags: Iterable[DestinationLag]
 ) -> dict[str, ExpectedContents]:
-    """Return what each destination holds according to this node's records."""
+    """Return what each destination holds according to this node's records.
+
+    Nothing is expected in a node's own directory, because an operator may delete files there.
+    """
     if not raft.lineage:
         return {}
     current = raft.lineage[-1]
@@ -74,6 +80,7 @@ def read_expectations(
             for archive in backups.archives()
             if (copy := archive.copies.get(name))
             and copy.state in (CopyState.OK, CopyState.MISSING)
+            and not name.startswith(LOCAL_PREFIX)
         }
         uploaded = uploads.get(name) or UploadedChanges(0, 0, 0)
         expectations[name] = ExpectedContents(

@@ -65,9 +65,10 @@ class BackupActions(Service):
         return self._open_commands(actor).run(accept_older=accept_older)
 
     def status(self, *, actor: Actor = OPERATOR) -> BackupStatus:
-        """Return the recovery point, the snapshots and the latest run and restore test.
+        """Return whether backups work, the recovery point, the snapshots and the latest runs.
 
-        This is `heroctl backup status`. It contacts no destination, and works without a quorum.
+        This is `heroctl backup status`, which fails if the result has `failures`. It contacts no
+        destination. Without a quorum, it returns this node's records, and that is a failure.
 
         Args:
             actor: The caller, who needs `list` permission on `backup`.
@@ -91,7 +92,8 @@ class BackupActions(Service):
             but could not be listed afterwards.
 
         Raises:
-            PartialCopy: A destination is still missing changes, or `SnapshotHooks` could not save.
+            PartialCopy: A destination is still missing changes, or has writes that this cluster
+                has lost. Or `SnapshotHooks` could not save.
             UsageError: Continuous backup is off.
             Denied: The caller does not have permission.
             RecoveryError: The cluster is a rehearsal.

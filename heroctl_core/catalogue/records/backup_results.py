@@ -6,11 +6,18 @@ A node and a client build them from the API's documents, so that both return the
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from .backup_records import CopyState, RestoreTest, RunState, Verdict, parse_restore_test
+from .backup_records import (
+    LOCAL_PREFIX,
+    CopyState,
+    RestoreTest,
+    RunState,
+    Verdict,
+    parse_restore_test,
+)
 
 if TYPE_CHECKING:
     from ...responses.backups import (
@@ -68,6 +75,8 @@ class BackupStatus:
     """What `heroctl backup status` shows. Times are Unix milliseconds, rounded down to a second.
 
     Attributes:
+        failures: Why backups are off, on hold, overdue or failing, each with its remedy. It is
+            empty only while they work.
         meets_3_2_1: Whether the newest snapshot has three copies on two media, one of them offsite.
         shortfalls: The requirements of that rule that are not met.
         recovery_point: How much a restore would lose, as a sentence.
@@ -101,6 +110,7 @@ class BackupStatus:
     last_test_error: str | None
     damage: Mapping[str, tuple[str, ...]]
     warnings: tuple[str, ...]
+    failures: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 def parse_backup_result(run: BackupRunJson) -> BackupResult:
@@ -116,7 +126,7 @@ def parse_backup_result(run: BackupRunJson) -> BackupResult:
 
 
 def parse_backup_status(report: BackupStatusJson) -> BackupStatus:
-    """Convert the response of GET /v1/backup/status."""
+    """Convert the response of GET /v1/backup/status, which must have `failures`."""
     point = report.get("recovery_point")
     lag = report.get("exposure")
     lags = lag["destinations"] if lag else {}
@@ -141,6 +151,7 @@ def parse_backup_status(report: BackupStatusJson) -> BackupStatus:
             for name, findings in report.get("damage", {}).items()
         },
         warnings=tuple(iter_status_warnings(report)),
+        failures=tuple(f"{each['text']}; {each['action']}" for each in report["failures"]),
     )
 
 
@@ -152,19 +163,15 @@ def parse_test_result(test: RestoreTestJson) -> RestoreTest:
 
 
 def iter_status_warnings(report: BackupStatusJson) -> Iterator[str]:
-    """Yield the problems with the schedule, retention and uploads that a backup status shows."""
-    if report["next_run"] is None:
-        yield "automatic backups are off: backup.enabled is false on this node"
+    """Yield the failures of a backup status, and then the problems that stop no backup."""
+    yield from (failure["text"] for failure in report["failures"])
     for destination, pruned in report["retention"].items():
         if pruned["warning"]:
             yield f"retention at {destination}: {pruned['warning']}"
     for newest in report["snapshots"][:1]:
         for destination, error in newest["errors"].items():
-            yield f"the newest snapshot at {destination}: {error}"
-    backup_lag = report.get("exposure")
-    for destination, lag in backup_lag["destinations"].items() if backup_lag else ():
-        if lag["problem"]:
-            yield f"continuous backup to {destination}: {lag['problem']}"
+            if destination.startswith(LOCAL_PREFIX):
+                yield f"the newest snapshot at {destination}: {error}"
 
 
 def _parse_snapshot_status(snapshot: RedundancyJson) -> SnapshotStatus:

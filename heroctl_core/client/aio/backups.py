@@ -16,6 +16,7 @@ from ...base.file_objects import check_binary_file, copy_to_temporary_file
 from ...base.files import AtomicFile, wrap_os_errors
 from ...base.user import expand_own_home
 from ...catalogue.records import backup_records as records
+from ...catalogue.records.backup_failures import list_backup_failures
 from ...catalogue.records.backup_records import Archive, Pruned, RestoreTest, RetentionHold, Run
 from ...catalogue.records.backup_results import (
     BackupResult,
@@ -189,8 +190,11 @@ class Backups(RemoteService):
         return parse_backup_result(run)
 
     async def status(self) -> BackupStatus:
-        """Return the recovery point, the snapshots and the latest run and restore test."""
-        return parse_backup_status(await self._fetch_body("/v1/backup/status"))
+        """Return whether backups work, the recovery point, the snapshots and the latest runs."""
+        report = await self._fetch_body("/v1/backup/status")
+        if "failures" not in report:  # The node runs release 0.12.0 or an earlier one.
+            report["failures"] = list_backup_failures(report, await self._fetch_body("/v1/status"))
+        return parse_backup_status(report)
 
     async def flush(self) -> ClusterPosition:
         """Store all changes made so far, and wait until every destination has them.

@@ -19,6 +19,7 @@ from heroctl_core.state.commands import PutSecret
 from tests.harness.operators.operated_site import (
     DAY_S,
     HOUR_S,
+    YES,
     OperatedSite,
     SiteMachine,
     corrupt,
@@ -178,6 +179,28 @@ def test_run_while_backups_are_off(node: SiteMachine) -> None:
     node.share_backups(enabled=False, continuous=None)
     with node.operate(FILE=node.write_shared_settings()) as operator:
         operator.resolve_refusal("backup.enabled is false", "backup", "run")
+
+
+def test_status_while_backups_are_off(node: SiteMachine) -> None:
+    node.share_backups(enabled=False, continuous=None)
+    assert node.run("backup", "doctor").returncode == 1
+    with node.operate(FILE=node.write_shared_settings()) as operator:
+        operator.resolve_refusal("automatic backups are off", "backup", "status")
+        wait(lambda: node.run("backup", "status").returncode == 10)
+
+
+def test_status_while_backups_are_on_hold(node: SiteMachine) -> None:
+    node.must("snapshot", "restore", "--latest", "--online", "--paused", *YES)
+    with node.operate() as operator:
+        operator.resolve_refusal("backups are on hold", "backup", "status")
+        wait(lambda: node.run("backup", "status").returncode == 10)
+
+
+def test_status_after_a_failed_upload(site: OperatedSite, node: SiteMachine) -> None:
+    with node.operate({"mount its disk": move_away(site.store)}) as operator:
+        assert node.run("backup", "run").returncode
+        operator.resolve_refusal("does not exist", "backup", "status")
+        wait(lambda: node.run("backup", "status").returncode == 10)
 
 
 def test_deleting_the_newest_backup(site: OperatedSite, node: SiteMachine) -> None:

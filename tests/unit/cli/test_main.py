@@ -89,7 +89,7 @@ def test_help_explains_exit_code_10_of_backup_status(cli: Callable[..., Any]) ->
     assert "too few copies" in cli("--help").out
     text = " ".join(cli("backup", "status", "--help").out.split())
     assert "single destination" in text
-    assert "heroctl alert list -o json" in text
+    assert "code 1 if backups are off, on hold, overdue or failing" in text
 
 
 def test_help_lists_every_exit_code(cli: Callable[..., Any]) -> None:

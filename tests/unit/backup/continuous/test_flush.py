@@ -203,6 +203,12 @@ def test_unreachable_destination_is_unchecked_and_a_directory_is_behind(
     assert (position.behind, [*position.unchecked]) == (["near"], ["near", "far"])
 
 
+def test_deleted_bucket_is_behind(node: ContinuousNode) -> None:
+    gone = StorageDenied("far: there is no such bucket")._with_fault("no_bucket")
+    node.stores["far"].failures["list"] = gone
+    assert open_backup(node).flush().behind == ["far"]
+
+
 def test_follower_judges_a_directory_only_if_it_sees_the_newest_snapshot(
     node: ContinuousNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -317,14 +323,17 @@ def test_flush_without_continuous_backup_is_refused(node: ContinuousNode) -> Non
     assert backup.locate(True).revision is None
 
 
-def test_flush_does_not_wait_during_a_collision(node: ContinuousNode) -> None:
+@pytest.mark.parametrize("is_idle", [False, True])
+def test_flush_fails_immediately_during_a_collision(node: ContinuousNode, is_idle: bool) -> None:
     replicator = node.node.replicator
+    if is_idle:
+        assert open_backup(node).flush().behind == []
     started_s = node.clock.monotonic_s()
     restore_id = replicator.status().lineage[-1].restore_id
     record_collision(
         node.backups, Collision("far", "ahead", 1), restore_id, replicator.machine.epoch
     )
-    assert "far" in open_backup(node).flush().behind
+    assert open_backup(node).flush().behind == ["near", "far"]
     assert node.clock.monotonic_s() - started_s == 1
 
 

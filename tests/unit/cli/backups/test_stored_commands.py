@@ -40,14 +40,22 @@ from heroctl_core.catalogue.records.backup_records import (
     Run,
     RunState,
     Verdict,
+    replace_archive_copy,
 )
 from heroctl_core.catalogue.records.backup_store import change_damage
 from heroctl_core.catalogue.records.declarations import EARLY_DELETIONS, HOLD, RESTORE_TESTS
 from heroctl_core.catalogue.records.record_types import EarlyDeletion
 from heroctl_core.client import retry
 from heroctl_core.config.model import Backup
-from heroctl_core.errors import ObjectMissing, StorageDenied, StorageUnavailable, Unreachable
+from heroctl_core.errors import (
+    NoLeader,
+    ObjectMissing,
+    StorageDenied,
+    StorageUnavailable,
+    Unreachable,
+)
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
+from heroctl_core.server import backups as backup_routes
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.snapshot.manifest import Manifest
@@ -335,7 +343,7 @@ def test_status_shows_the_last_restore_test(cli: Cli, served: ServedNode, names:
     assert expected in cli("backup", "status").out
 
 
-def test_status_warns_when_automatic_backups_are_off(
+def test_status_fails_when_automatic_backups_are_off(
     cli: Cli, served: ServedNode, names: list[str]
 ) -> None:
     add_copy(served, "near")
@@ -345,7 +353,94 @@ def test_status_warns_when_automatic_backups_are_off(
     node.planned = planned
     done = cli("backup", "status")
     assert "3-2-1: ok" in done.out and "next run" not in done.out
-    assert done.err == "warning: automatic backups are off: backup.enabled is false on this node\n"
+    assert done.code == 1 and done.err.startswith("error: automatic backups are off")
+    [failure] = served.client().backups.status().failures
+    assert failure.startswith("automatic backups are off")
+
+
+@pytest.mark.parametrize(
+    ("name", "subject", "code"),
+    [
+        ("backup_overdue", "", 1),
+        ("backup_failed", "memory/shop", 1),
+        ("backup_damaged", "far", 1),
+        ("changes_late", "far", 1),
+        ("changes_wrong", "far", 1),
+        ("copy_failed", "new", 1),
+        ("copy_failed", "far", 0),  # Its newest copy is good, so self-repair has replaced a loss.
+        ("evaluation_failed", "fact backups", 1),
+        ("evaluation_failed", "fact jobs", 0),
+        ("key_not_copied", "", 0),
+        ("retention_blocked", "far", 0),
+    ],
+)
+def test_status_fails_for_the_alerts_about_failing_backups(
+    cli: Cli,
+    served: ServedNode,
+    names: list[str],
+    monkeypatch: pytest.MonkeyPatch,
+    name: str,
+    subject: str,
+    code: int,
+) -> None:
+    add_copy(served, "near")
+    alert = Alert(name, subject, Severity.WARNING, "it broke", "fix it")
+    status = replace(served.node.status(), alerts=(alert,))
+    monkeypatch.setattr(served.node, "status", lambda: status)
+    done = cli("backup", "status")
+    assert (done.code, done.err) == (code, "error: it broke\nhint: fix it\n" * code)
+    assert served.client().backups.status().failures == ("it broke; fix it",) * code
+
+
+def test_status_fails_as_soon_as_an_upload_has_failed(
+    cli: Cli, served: ServedNode, names: list[str]
+) -> None:
+    copy = Copy(CopyState.PENDING, 1, error="the disk is full")
+    served.node.backups.change_archive(names[0], partial(replace_archive_copy, "near", copy))
+    done = cli("backup", "status", "-o", "json")
+    [failure] = json.loads(done.out)["failures"]
+    assert done.code == 1 and failure["text"] == "the newest snapshot at near: the disk is full"
+
+
+def test_status_fails_if_the_records_may_be_outdated(
+    cli: Cli, served: ServedNode, names: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse() -> None:
+        raise NoLeader("there is no leader")
+
+    add_copy(served, "near")
+    monkeypatch.setattr(served.node, "view", refuse)
+    done = cli("backup", "status")
+    assert done.code == 1 and "on hold until there is a quorum" in done.err
+
+
+def test_status_of_a_node_that_reports_no_failures_is_judged_by_the_client(
+    cli: Cli, served: ServedNode, names: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def build_old_status(*arguments: Any) -> dict[str, Any]:
+        return {key: value for key, value in build(*arguments).items() if key != "failures"}
+
+    build = backup_routes.build_backup_status
+    monkeypatch.setattr(backup_routes, "build_backup_status", build_old_status)
+    add_copy(served, "near")
+    assert cli("backup", "status").code == 0 and not served.client().backups.status().failures
+    status = replace(served.node.status(), is_paused=True)
+    monkeypatch.setattr(served.node, "status", lambda: status)
+    assert cli("backup", "status").code == 1 and served.client().backups.status().failures
+
+
+@pytest.mark.parametrize(
+    ("by", "count", "is_failure"), [(None, 1, False), (None, 2, True), ("alice", 1, True)]
+)
+def test_status_and_doctor_fail_if_snapshots_keep_missing_the_data_of_a_hook(
+    cli: Cli, served: ServedNode, names: list[str], by: str | None, count: int, is_failure: bool
+) -> None:
+    add_copy(served, "near")
+    for number in range(count):
+        run = Run(number, number, "n2", "", by is not None, RunState.DONE, by=by)
+        served.node.backups._put_run(replace(run, missing_data="the data of shop"))
+    assert cli("backup", "status").code == is_failure
+    assert bool(re.search("fail +hooks .* data of shop", cli("backup", "doctor").out)) is is_failure
 
 
 def test_copy_on_a_removed_node_does_not_count(

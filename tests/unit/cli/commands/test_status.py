@@ -76,7 +76,7 @@ def test_recovery_point_appears_in_status_api_and_metrics(cli: Cli, served: Serv
     served.node.outlook = LagSummary(exposures, {"far"}, NOW_MS, leads=True, has_leader=True)
     assert f"\nrecovery point  {lost}\n" in cli("status").out
     done = cli("backup", "status")
-    assert "warning: continuous backup to near: the disk is full\n" in done.err
+    assert "error: continuous backup to near: the disk is full\n" in done.err
     overview = done.out
     assert lost in overview.splitlines()
     assert re.search(r"^far +\S+Z +40 +7\.2 s +yes$", overview, re.MULTILINE)
