@@ -45,6 +45,7 @@ class BackupFacts:
         are_off: Whether backups are disabled. If so, `archives` is the only other field that is
             set.
         destinations: The destinations that must receive every snapshot.
+        directories: Those of them that are directories, whose disk may not be mounted.
         has_key: Whether a backup key or a recipient is configured.
         unconfirmed_ms: When the generation started waiting for confirmation.
         uncopied_key: The id of a key that may exist only on the nodes.
@@ -66,6 +67,7 @@ class BackupFacts:
     max_age_ms: int
     are_off: bool = False
     destinations: tuple[str, ...] = ()
+    directories: tuple[str, ...] = ()
     has_key: bool = True
     unconfirmed_ms: int | None = None
     uncopied_key: str | None = None

@@ -230,6 +230,7 @@ class Observer:
         return BackupFacts(
             max_age_ms=max_age_ms,
             destinations=destinations,
+            directories=tuple(each.name for each in config.storage if each.type == "local"),
             has_key=bool(config.encryption_key_file or config.encryption_recipients),
             unconfirmed_ms=self._find_restore_unconfirmed_since_ms(),
             uncopied_key=self.uncopied_key(),

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import ControlPlane
+from heroctl_core.backup.storage.mount_point import MOUNT_HINT
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.crypto.sealed import Keyring
@@ -173,6 +175,24 @@ def test_flush_without_the_destination(site: OperatedSite, node: SiteMachine) ->
     with node.operate({"mount its disk": move_away(site.store)}) as operator:
         node.write("second", flush=False)
         operator.resolve_refusal("some changes are not stored", "backup", "flush")
+
+
+def unmount(path: Path) -> Callable[[], object]:
+    """Leave an empty mount point, and return the function that mounts the disk again."""
+    move_back = move_away(path)
+    path.mkdir()
+    return lambda: (shutil.rmtree(path), move_back())
+
+
+@pytest.mark.parametrize("situation", [None, "was replaced"])
+def test_empty_mount_point(site: OperatedSite, node: SiteMachine, situation: str | None) -> None:
+    steps = {"mount its disk": unmount(site.store)}
+    node.write("second", flush=False)
+    assert node.run("backup", "flush").returncode == 10
+    assert MOUNT_HINT in node.run("backup", "doctor").stdout
+    loss = "acknowledge revisions_lost" if situation else None
+    with node.operate(steps, situation=situation, accepted_loss=loss) as operator:
+        operator.resolve_warning("has none of the snapshots")
 
 
 def test_run_while_backups_are_off(node: SiteMachine) -> None:
