@@ -42,7 +42,16 @@ REJECT_REASONS: Final = {
     "request_expired": (14, 409),
 }
 # The failures of a bucket on which a caller in the same process bases a decision or its advice.
-_BucketFault = Literal["no_bucket", "no_key", "wrong_key", "expired_key", "mfa", "unknown_ca"]
+_BucketFault = Literal[
+    "no_bucket",
+    "no_key",
+    "wrong_key",
+    "expired_key",
+    "mfa",
+    "unknown_ca",
+    "denied_read",
+    "unmounted",
+]
 
 
 class HeroctlError(Exception):

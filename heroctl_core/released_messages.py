@@ -15,6 +15,8 @@ FULL_MESSAGE: Final = "the destination is full"
 FULL_HINT: Final = (
     "free up space there, or keep fewer backups: heroctl snapshot prune shows what can be deleted"
 )
+EMPTY_DIRECTORY: Final = "its directory has none of its snapshots, so its disk may not be mounted"
+DECLARATION_HINT: Final = "if the destination is write-only on purpose, set write_only: true for it"
 NOTHING_DELETED: Final = "nothing is deleted: "  # It begins the recorded warning of a prune.
 UNCONFIRMED: Final = "UNCONFIRMED: "  # It begins the status warning of a restored cluster.
 # The status says this while a node checks the declaration that the old machines are destroyed.

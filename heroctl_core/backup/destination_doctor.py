@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from hashlib import sha256
 from itertools import islice
@@ -29,7 +29,7 @@ from ..base.user import find_temp_dir
 from ..config.model import Backup, Config
 from ..config.retention_policy import RetentionPolicy
 from ..config.s3_providers import build_lifecycle_rule
-from ..errors import HeroctlError, StorageDenied, StorageError, _BucketFault
+from ..errors import HeroctlError, PermissionMissing, StorageDenied, StorageError, _BucketFault
 from .inventory.destination_contents import predict_3_2_1_shortfalls
 from .inventory.former_keys import find_former_key_uses
 from .naming.names import VERSION_SEPARATOR, ArchiveName, parse_archive_name
@@ -38,6 +38,7 @@ from .storage.base import TRANSFER_CHUNK_BYTES, BackupStorage
 from .storage.digest import fetch_digest
 from .storage.factory import CLAIMS
 from .storage.s3 import S3Storage
+from .storage.write_only import advise_declaration
 
 if TYPE_CHECKING:
     from ..responses.backups import DiagnosisJson
@@ -113,10 +114,12 @@ def check_destination(
     clock: Clock,
     is_ours: Callable[[ArchiveName], bool] = lambda _: True,
     versions_rule: str = "",
+    *,
+    is_write_only: bool = False,
 ) -> list[Finding]:
     """Test list, put, head, get and delete at a destination with a 1 MiB probe object.
 
-    Write-only credentials are treated as deliberate. Any other missing permission is a warning.
+    A denied upload or download fails the check. Any other missing permission is a warning.
 
     Args:
         storage: The destination.
@@ -124,6 +127,7 @@ def check_destination(
         clock: The clock to compare with the destination's.
         is_ours: Whether a snapshot belongs to this cluster. Other clusters may share the location.
         versions_rule: The advice to give if the destination keeps versions of deleted objects.
+        is_write_only: Whether the destination is declared write-only, so that it may deny reads.
     """
     destination = storage.name
     name = PROBE + secrets.token_hex(8)
@@ -131,21 +135,24 @@ def check_destination(
     findings: list[Finding] = []
     try:
         # List first, so that connection setup does not distort the bandwidth measurement.
-        findings += _warn_if_denied(
-            destination,
-            lambda: _check_newest_snapshot_has_known_key(
+        try:
+            findings += _check_newest_snapshot_has_known_key(
                 storage, set(key_ids), clock.time_ms(), is_ours
-            ),
-        )
+            )
+        except StorageDenied as error:
+            findings.append(finding_from_error(destination, error, Level.WARN))
         put_s = _upload_probe_object(storage, name, data)
         try:
             findings += _check_probe_object_is_listed(storage, name)
-            findings += _warn_if_denied(
-                destination,
-                lambda: _check_probe_object_downloads_intact(
-                    storage, name, data, put_s, clock, versions_rule
-                ),
+            findings += _check_probe_object_downloads_intact(
+                storage, name, data, put_s, clock, versions_rule
             )
+        except StorageDenied as error:
+            level = Level.WARN if is_write_only else Level.FAIL
+            findings.append(finding_from_error(destination, error, level))
+            if isinstance(error, PermissionMissing) and not is_write_only:
+                action = advise_declaration(error)
+                findings[-1] = replace(findings[-1], action=action, _fault="denied_read")
         finally:
             findings += delete_probe(storage, name)
     except HeroctlError as error:
@@ -180,13 +187,6 @@ def _build_write_only_finding(destination: str, name: str) -> Finding:
     )
     action = f"add a lifecycle rule that deletes old backups and the probe object {name}"
     return Finding(Level.OK, destination, text, action)
-
-
-def _warn_if_denied(destination: str, check: Callable[[], list[Finding]]) -> list[Finding]:
-    try:
-        return check()
-    except StorageDenied as error:
-        return [finding_from_error(destination, error, Level.WARN)]
 
 
 def _generate_probe() -> memoryview:
@@ -450,11 +450,12 @@ def check_keys(
     ]
 
 
-def check_segment_storage(storage: BackupStorage, backup: Backup) -> Finding:
+def check_segment_storage(
+    storage: BackupStorage, backup: Backup, *, is_write_only: bool = False
+) -> Finding:
     """Test put, list and delete in a destination's location for change segments.
 
-    Write-only credentials are treated as deliberate, but the bucket's lifecycle rule must then not
-    delete segments too early.
+    At a write-only destination, the bucket's lifecycle rule must not delete segments too early.
     """
     destination = storage.name
     name = PROBE + secrets.token_hex(8)
@@ -476,7 +477,7 @@ def check_segment_storage(storage: BackupStorage, backup: Backup) -> Finding:
         return ok_finding(destination, "changes can be stored, listed and deleted")
     days = format_count(required_segment_retention_days(backup), "day")
     action = f"add a lifecycle rule that deletes objects in changes/ after {days}, no earlier"
-    if missing and deleted.level is not Level.OK:
+    if is_write_only and missing and deleted.level is not Level.OK:
         return Finding(
             Level.OK,
             destination,

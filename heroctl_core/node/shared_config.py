@@ -38,11 +38,14 @@ from ..recovery.shared_config import StoredRow, read_copy, write_copy
 from ..state.cluster_commands import PutSharedConfig
 from ..state.extensions import SHARED_CONFIG
 from ..state.shared_config import SHARED_CONFIG_KEY, compute_row_digest
+from ..values.releases import parse_release
+from ..version import __version__
 from .keys.loading import NodeKeys
 from .monitoring.unreadable_files import list_named_files
 
 _POLL_S: Final = 0.25
 _VERIFY_INTERVAL_SCHEMA: Final = 11
+_BEFORE_WRITE_ONLY: Final = (0, 12)  # The last release without that key. No schema marks it.
 
 log = logging.getLogger("heroctl.config")
 
@@ -173,6 +176,19 @@ class SharedConfigReplica:
                 f"node {min(older)} runs a release without backup.storage.verify_every_days",
                 hint=f"upgrade node {min(older)} first, or omit that key",
             )
+        in_use = self._shared or SharedConfig()
+        if _has_write_only(shared) and not _has_write_only(in_use):
+            self._check_members_know_write_only()
+
+    def _check_members_know_write_only(self) -> None:
+        status = self._replicator.status()
+        for member in status.members:
+            is_same = member.member_id == status.member_id or member.version == __version__
+            if not is_same and (parse_release(member.version) or (0, 0)) <= _BEFORE_WRITE_ONLY:
+                raise NotApplied(
+                    f"node {member.name} may run a release without backup.storage.write_only",
+                    hint=f"upgrade and start node {member.name} first, or omit that key",
+                )
 
     def _check_destinations(self, shared: SharedConfig) -> None:
         """Test the destinations that are not in use yet, so an outage blocks no other change."""
@@ -355,3 +371,7 @@ class SharedConfigReplica:
             if error.reason != "conflict":  # After a conflict, the next call sees the newer row.
                 raise
         self._follow_row()
+
+
+def _has_write_only(shared: SharedConfig) -> bool:
+    return any(storage.write_only for storage in shared.backup.storage)

@@ -36,7 +36,7 @@ def test_healthy_server_has_no_findings_and_no_leftovers(proxy: S3Faults) -> Non
 @pytest.mark.parametrize(
     ("request_line", "level", "permission"),
     [("^PUT ", "fail", "s3:PutObject"), ("^DELETE ", "warn", "s3:DeleteObject"),
-     (r"^GET .*list-type", "warn", "s3:ListBucket"), (r"^GET [^?]*probe", "warn", "s3:GetObject")],
+     (r"^GET .*list-type", "warn", "s3:ListBucket"), (r"^GET [^?]*probe", "fail", "s3:GetObject")],
 )  # fmt: skip
 def test_finding_names_the_missing_permission(
     proxy: S3Faults, request_line: str, level: str, permission: str

@@ -46,7 +46,8 @@ def test_write_only_key_can_store_segments(
     for call in (lambda: [*storage.list()], lambda: storage.delete("a")):
         with pytest.raises(StorageDenied):
             call()
-    finding = check_segment_storage(storage, BACKUP)
+    assert check_segment_storage(storage, BACKUP).level is Level.WARN
+    finding = check_segment_storage(storage, BACKUP, is_write_only=True)
     assert finding.level is Level.OK and "nothing else is allowed" in finding.text
     assert download(storage_at(server), "a") == b"changes"
 

@@ -318,6 +318,7 @@ def test_no_mishap_and_a_brief_outage_raise_no_alert(site: ProtectedSite, setup:
 
 @pytest.mark.parametrize("setup", BOTH)
 def test_write_only_destination_raises_no_alert(site: ProtectedSite, setup: str) -> None:
+    site.is_write_only = True
     if setup == "guide":
         site.offsite.allow_only("s3:PutObject")
     watch = start_and_await_check(site)

@@ -13,12 +13,12 @@ from typing import Final
 from ...catalogue.records.backup_records import CopyState
 from ...catalogue.records.backup_store import Backups
 from ...errors import StorageUnavailable
+from ...released_messages import EMPTY_DIRECTORY
 from ..naming.names import parse_archive_name
 from .base import BackupStorage
 from .directory import DirectoryStorage, is_bare_directory
 
 MOUNT_HINT: Final = "mount its disk; if the disk was replaced or emptied, run: heroctl backup run"
-_EMPTY: Final = "its directory has none of the snapshots that were stored there"
 _STORED: Final = (CopyState.OK, CopyState.UNVERIFIED, CopyState.MISSING)
 
 
@@ -40,10 +40,10 @@ def check_mounted(backups: Backups, name: str, path: Path) -> None:
     archives = [archive for archive in backups.archives() if name in archive.copies]
     copies = [archive.copies[name] for archive in archives]
     # The refusal itself is evidence too, because the records of the stored snapshots expire.
-    if not any(copy.state in _STORED or _EMPTY in (copy.error or "") for copy in copies):
+    if not any(copy.state in _STORED or EMPTY_DIRECTORY in (copy.error or "") for copy in copies):
         return
     # Only the first attempt counts, because the disk may have been unmounted before a retry.
     is_new = copies[0].state is CopyState.PENDING and copies[0].error is None
     if is_new and any(run._is_by_operator for run in backups.runs() if run.name == archives[0].run):
         return
-    raise StorageUnavailable(f"{name}: {_EMPTY}", hint=MOUNT_HINT)
+    raise StorageUnavailable(f"{name}: {EMPTY_DIRECTORY}", hint=MOUNT_HINT)._with_fault("unmounted")

@@ -313,6 +313,8 @@ def adapt_hint_to_options(error: HeroctlError) -> None:
     adapt_key_hint(error)
     if error._fault == "unknown_ca":
         error.hint = "pass the certificate of its CA with --s3-ca-file FILE"
+    elif error._fault == "denied_read":
+        error.hint = f"{error.hint} in a file, omit --backup, and later: heroctl config share FILE"
 
 
 def adapt_hint_to_recovery(

@@ -5,7 +5,8 @@ permission, and a directory of another user denies everything. Only an accepted 
 denied reads shows that a destination is write-only.
 
 A destination that also denies the probe counts as failed, so automatic recovery, uploads and
-retention wait for it.
+retention wait for it. Whether a copy counts without being read back does not depend on this check,
+but on `write_only` in the configuration.
 """
 
 from __future__ import annotations
@@ -16,11 +17,17 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from ...errors import FileFault, PermissionMissing, StorageDenied, StorageError
+from ...released_messages import DECLARATION_HINT
 from .base import BackupStorage
 
 T = TypeVar("T")
 
 WRITE_PROBE: Final = "heroctl-probe-write"
+
+
+def advise_declaration(denial: PermissionMissing) -> str:
+    """Return both remedies for a denied read at a destination that is not declared write-only."""
+    return f"{denial.hint or 'allow reading'}; {DECLARATION_HINT}"
 
 
 class WriteOnlyCheck:

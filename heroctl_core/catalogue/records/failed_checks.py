@@ -61,7 +61,7 @@ def find_failed_checks(archives: Sequence[Archive]) -> dict[str, FailedCheck]:
     """Return the locations whose last check failed, from the records, which are newest first.
 
     A mark ends when a newer snapshot is stored at the location. An operator can therefore end it
-    with `heroctl backup run`, for example after making an access key write-only.
+    with `heroctl backup run`, for example after declaring the destination write-only.
     """
     marked = {name for each in archives for name, copy in each.copies.items() if is_marked(copy)}
     failures = {}

@@ -12,6 +12,7 @@ from ...backup.inventory.destination_contents import list_stored_archives
 from ...backup.repair.access import check_snapshot_is_readable
 from ...backup.storage.base import BackupStorage
 from ...backup.storage.parallel import call_in_parallel
+from ...backup.storage.write_only import advise_declaration
 from ...catalogue.records.backup_records import LOCAL_PREFIX, Archive, CopyState
 from ...errors import HeroctlError, ObjectMissing, PermissionMissing
 
@@ -52,7 +53,7 @@ def _build_finding(location: str, error: HeroctlError) -> Finding:
     finding = finding_from_error(location, error, level)
     action = f"find out what deleted or changed it, and {_NEW_SNAPSHOT}"
     if isinstance(error, PermissionMissing):
-        action = f"{error.hint}; if it is write-only on purpose, {_NEW_SNAPSHOT}"
+        action = f"{advise_declaration(error)}, and {_NEW_SNAPSHOT}"
     elif error.hint and not isinstance(error, ObjectMissing):
         action = error.hint
     return Finding(level, location, f"the newest snapshot cannot be read: {finding.text}", action)

@@ -48,7 +48,7 @@ class TwoDestinationSite:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[TwoDestinationSite]:
+def site(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[TwoDestinationSite]:
     near = tmp_path / "near"
     near.mkdir()
     with s3_server(tmp_path) as server, s3_faults(server) as proxy:
@@ -58,12 +58,30 @@ def site(tmp_path: Path) -> Iterator[TwoDestinationSite]:
             "name": "far",
             "offsite": True,
             **make_storage_settings(proxy.server),
+            **getattr(request, "param", {}),
         }
         backup = {"enabled": True, "schedule": "0 0 29 2 *", "storage": [directory, bucket]}
         with ForkedCluster(tmp_path / "node", size=1, blocks={"backup": backup}) as cluster:
             yield TwoDestinationSite(cluster, cluster.nodes["node-1"], proxy)
 
 
+def test_undeclared_write_only_bucket_receives_uploads_but_fails(site: TwoDestinationSite) -> None:
+    site.proxy.plan_fault("^(GET|HEAD|DELETE)", DENIED, times=10_000)
+    site.begin()
+    done = site.heroctl("backup", "run", "-o", "json")
+    assert done.returncode == 10
+    name = json.loads(done.stdout)["archive"]
+    assert any(each.startswith("PUT") and name in each for each in site.proxy.requests)
+    for command in ("status", "doctor"):
+        failed = site.heroctl("backup", command)
+        assert failed.returncode == 1 and "write_only: true" in failed.stdout + failed.stderr
+    site.cluster.wait(
+        lambda: re.search("write_only: true.*copy_failed", site.heroctl("alert", "list").stdout),
+        "an alert asks for the declaration",
+    )
+
+
+@pytest.mark.parametrize("site", [{"write_only": True}], indirect=True)
 def test_write_only_credentials_are_sufficient(site: TwoDestinationSite) -> None:
     """An upload that the store verified by digest counts as a copy, and raises no alert."""
     site.proxy.plan_fault("^(GET|HEAD|DELETE)", DENIED, times=10_000)

@@ -32,12 +32,14 @@ from heroctl_core.errors import (
     WrongKey,
 )
 from heroctl_core.node.restores import offline
+from heroctl_core.raft.interface import Member
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.shared_config import (
     apply_stored_shared_config,
     read_archived_shared_config,
 )
 from heroctl_core.snapshot.archive import open_archive
+from heroctl_core.version import __version__
 from tests.harness.injectors.s3_faults import S3Faults, s3_faults
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import s3_server
@@ -80,6 +82,33 @@ def test_verify_interval_is_shared_once_all_members_know_it(tmp_path: Path) -> N
                 plane.shared_config.share(blocks)
         plane.shared_config.share(blocks)
         assert plane.config.backup.storage[0].verify_every_days == 30
+
+
+@pytest.mark.parametrize("version", ["0.12.0", ""])
+def test_write_only_is_shared_once_all_members_know_it(tmp_path: Path, version: str) -> None:
+    site = SharedConfigNode(tmp_path / "site")
+    blocks = site.back_up_to("near", enabled=False)
+    blocks["backup"]["storage"][0]["write_only"] = True
+    with site.open() as plane, pytest.MonkeyPatch.context() as patch:
+        replicator = plane._wiring.shared_replica._replicator
+        read_status = replicator.status
+
+        def add_member(version: str) -> None:
+            members = (
+                *read_status().members,
+                Member("2" * 32, "n2", "", True, True, version=version),
+            )
+            patch.setattr(replicator, "status", lambda: replace(read_status(), members=members))
+
+        add_member(version)
+        with pytest.raises(NotApplied, match="n2 may run a release without"):
+            plane.shared_config.share(blocks)
+        assert plane.shared_config.get() is None
+        add_member(__version__)
+        plane.shared_config.share(blocks)
+        assert plane.config.backup.storage[0].write_only
+        add_member("")  # A member that is down must not block later changes.
+        plane.shared_config.share(blocks)
 
 
 def test_all_nodes_apply_it_and_the_members_stay_current(tmp_path: Path) -> None:

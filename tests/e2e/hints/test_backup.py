@@ -184,15 +184,20 @@ def unmount(path: Path) -> Callable[[], object]:
     return lambda: (shutil.rmtree(path), move_back())
 
 
-@pytest.mark.parametrize("situation", [None, "was replaced"])
-def test_empty_mount_point(site: OperatedSite, node: SiteMachine, situation: str | None) -> None:
-    steps = {"mount its disk": unmount(site.store)}
+def test_empty_mount_point(site: OperatedSite, node: SiteMachine) -> None:
+    with node.operate({"mount its disk": unmount(site.store)}) as operator:
+        node.write("second", flush=False)
+        operator.resolve_refusal("some changes are not stored", "backup", "flush")
+
+
+def test_replaced_disk(site: OperatedSite, node: SiteMachine) -> None:
+    unmount(site.store)
     node.write("second", flush=False)
     assert node.run("backup", "flush").returncode == 10
     assert MOUNT_HINT in node.run("backup", "doctor").stdout
-    loss = "acknowledge revisions_lost" if situation else None
-    with node.operate(steps, situation=situation, accepted_loss=loss) as operator:
-        operator.resolve_warning("has none of the snapshots")
+    node.must(*MOUNT_HINT.partition("run: heroctl ")[2].split())
+    with node.operate(accepted_loss="acknowledge", situation="acknowledge") as operator:
+        operator.resolve_status()
 
 
 def test_run_while_backups_are_off(node: SiteMachine) -> None:

@@ -255,6 +255,18 @@ def test_bucket_errors_on_a_running_node(bucket: BucketSite, proxy: S3Faults) ->
             operator.resolve_refusal("saved, but not stored", "backup", "run")
 
 
+@pytest.mark.parametrize("is_setup", [False, True])
+def test_bucket_that_denies_reads(bucket: BucketSite, proxy: S3Faults, is_setup: bool) -> None:
+    node = bucket.add_machine() if is_setup else bucket.create_cluster()
+    proxy.plan_fault("^(GET|HEAD) [^?]*/heroctl-", Fault(403, "AccessDenied"), times=10_000)
+    with node.operate({"allow s3:GetObject": proxy.clear_faults}) as operator:
+        if is_setup:
+            assert "heroctl config share FILE" in node.run(*node.init_command).stderr
+            operator.resolve_refusal("s3:GetObject", *node.init_command)
+        else:
+            operator.resolve_refusal("saved, but not stored", "backup", "run")
+
+
 @pytest.mark.parametrize("name", S3_FAULTS)
 def test_bucket_error_in_init(bucket: BucketSite, proxy: S3Faults, name: str) -> None:
     node = bucket.add_machine()

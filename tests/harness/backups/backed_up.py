@@ -46,6 +46,7 @@ class BackedUp:
         self.own = DirectoryStorage("local@memory", self.folder)
         self.tally = BackupCounters()
         self.closing = False
+        self.write_only: set[str] = set()
         self._spool = folder
         self.runner = Runner(
             self.node.replicator,
@@ -84,9 +85,15 @@ class BackedUp:
                 spool_dir=self._spool,
                 collisions=self.open_collision_check(),
                 is_closing=lambda: self.closing,
+                is_write_only=store.name in self.write_only,
             )
             for store in stores
         }
+
+    def declare_write_only(self, destination: str) -> None:
+        """Set `write_only` for a destination, and reload."""
+        self.write_only.add(destination)
+        BackedUp.restart(self)
 
     def store(self) -> None:
         """Upload pending archives to each destination."""

@@ -37,6 +37,7 @@ class ProtectedSite(AgingSite):
 
     Attributes:
         destination: The name that the cluster has for that place.
+        is_write_only: Whether nodes that start from now on declare the bucket write-only.
         written_s: The time at which each job was written.
     """
 
@@ -47,6 +48,7 @@ class ProtectedSite(AgingSite):
         self.offsite = OffsiteBucket(minio, self.clock.now_s)
         self.mount = directory / "mount"
         self.pager = pager
+        self.is_write_only = False
         self.written_s: list[float] = []
         self._browsers: dict[str, ConsoleBrowser] = {}
         self._server = replace(minio.server, endpoint_url=self.offsite.gateway.endpoint)
@@ -169,7 +171,8 @@ class WeeklyServers(ProtectedSite):
             "encryption_key_file": str(node.directory / KEY_FILE),
             "storage": [
                 {"name": "near", "type": "local", "path": str(near)},
-                {"name": self.destination, "offsite": True, **self._describe_storage()},
+                {"name": self.destination, "offsite": True, **self._describe_storage()}
+                | ({"write_only": True} if self.is_write_only else {}),
             ],
         }
         peers = {machine.name: machine.raft for machine in self.machines}
@@ -214,6 +217,10 @@ class ReadmePrograms(ProtectedSite):
     def _spawn_process(self, node: LocalNode, arguments: list[str]) -> subprocess.Popen[bytes]:
         program = read_program([machine.raft for machine in self.machines], self.offsite.name)
         program = replace_once(program, f"s3://{self.offsite.name}/{PREFIX}", self._url)
+        if self.is_write_only:
+            bucket = {"type": "s3", "bucket": self.offsite.name, "prefix": PREFIX, "offsite": True}
+            backup = {"storage": bucket | {"write_only": True}, "continuous": {"every_s": 60}}
+            program = replace_once(program, f'"{self._url}"', repr(backup))
         (node.directory / "service.py").write_text(program)
         node.data_dir.symlink_to("state")
         return self.start_python(["service.py", node.raft], node.log_file, node.env, node.directory)

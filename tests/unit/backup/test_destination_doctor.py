@@ -35,7 +35,13 @@ from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.load import load
 from heroctl_core.config.model import AlertChannel, Backup, Config, Node, Raft, Secret, Storage
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.errors import NotApplied, PartialCopy, StorageDenied, StorageUnavailable
+from heroctl_core.errors import (
+    NotApplied,
+    PartialCopy,
+    PermissionMissing,
+    StorageDenied,
+    StorageUnavailable,
+)
 from heroctl_core.node.backups.doctor import examine_backup_setup
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.memory_node import KEY, MemoryNode
@@ -77,7 +83,7 @@ def test_every_missing_permission_is_named(right: str) -> None:
     storage = MemoryStorage()
     storage.failures[right] = StorageDenied(f"memory: no {right}", hint=f"allow {right}")
     found = check_destination(storage, [], SystemClock())
-    level = "fail" if right == "put" else "warn"
+    level = "warn" if right == "list" else "fail"
     assert [f for f in found if f.level != "ok"] == [
         Finding(Level(level), "memory", f"no {right}", f"allow {right}")
     ]
@@ -85,10 +91,12 @@ def test_every_missing_permission_is_named(right: str) -> None:
     assert not list(storage.list())
 
 
-def test_write_only_credentials_are_ok() -> None:
+def test_write_only_credentials_are_ok_only_if_they_are_declared() -> None:
     storage = MemoryStorage()
-    storage.failures = dict.fromkeys(("list", "head", "get", "delete"), DENIED)
-    [finding] = check_destination(storage, [], SystemClock())
+    storage.failures = dict.fromkeys(("list", "head", "get", "delete"), PermissionMissing("denied"))
+    [failed] = [f for f in check_destination(storage, [], SystemClock()) if f.level == "fail"]
+    assert "write_only: true" in failed.action
+    [finding] = check_destination(storage, [], SystemClock(), is_write_only=True)
     assert finding.level == "ok" and "write-only" in finding.text
     assert "lifecycle rule" in finding.action
 

@@ -38,7 +38,7 @@ def test_missing_permissions_are_reported_with_advice(
         storage.failures[permission] = StorageDenied(
             f"memory: no {permission}", hint=f"allow {permission}"
         )
-    found = check_segment_storage(storage, WEEKLY)
+    found = check_segment_storage(storage, WEEKLY, is_write_only=True)
     assert (found.level, found.subject) == (level, "memory")
     assert text in found.text and action in found.action
     storage.failures.clear()

@@ -153,6 +153,7 @@ def test_write_only_key_counts_from_the_next_snapshot_until_it_is_revoked(
     refuse(PermissionMissing("denied"), "head", "get", "read_start", *also_denied)
     node.repair(CHECK_INTERVAL_S)
     assert get_failures(node)
+    node.declare_write_only("near")
     node.take_snapshot()
     assert not get_failures(node)
     node.repair(DAY_S)

@@ -72,6 +72,7 @@ def test_write_only_key_costs_two_requests_for_each_check(
     node: RepairingNode, proxy: S3Faults
 ) -> None:
     proxy.plan_fault("^(GET|HEAD)", DENIED, times=100)
+    node.declare_write_only("far")
     node.take_snapshot()
     proxy.requests.clear()
     for _ in range(10):
@@ -90,7 +91,7 @@ def take_scheduled_snapshot(node: RepairingNode) -> Copy:
     return node.copy("far")
 
 
-def test_backup_ends_the_failed_check_of_a_key_that_may_use_head_but_not_get(
+def test_declaration_ends_the_failed_check_of_a_key_that_may_use_head_but_not_get(
     node: RepairingNode, proxy: S3Faults
 ) -> None:
     proxy.plan_fault("^GET [^?]*/heroctl-", DENIED, times=1000)
@@ -98,6 +99,7 @@ def test_backup_ends_the_failed_check_of_a_key_that_may_use_head_but_not_get(
     assert "far" in find_failed_checks(node.backups.archives())
     assert not take_scheduled_snapshot(node).is_unread  # The denial may be a mistake.
     assert "far" in find_failed_checks(node.backups.archives())
+    node.declare_write_only("far")
     node.take_snapshot()
     assert node.copy("far").is_unread and take_scheduled_snapshot(node).is_unread
     assert not find_failed_checks(node.backups.archives())
@@ -106,10 +108,8 @@ def test_backup_ends_the_failed_check_of_a_key_that_may_use_head_but_not_get(
     assert not node.copy("far").is_unread
 
 
-@pytest.mark.parametrize("requester", ["self-repair", "key change", "restore"])
-def test_automatic_run_does_not_accept_a_denied_get(
-    node: RepairingNode, proxy: S3Faults, requester: str
-) -> None:
+@pytest.mark.parametrize("requester", ["self-repair", "key change", "restore", "alice"])
+def test_no_run_accepts_a_denied_get(node: RepairingNode, proxy: S3Faults, requester: str) -> None:
     proxy.plan_fault("^GET [^?]*/heroctl-", DENIED, times=1000)
     node.repair(HOUR_S)
     now_ms = node.node.replicator.clock_ms()
@@ -121,13 +121,14 @@ def test_automatic_run_does_not_accept_a_denied_get(
     assert "far" in find_failed_checks(node.backups.archives())
 
 
-def test_backup_ends_the_failed_first_upload_of_a_key_that_may_use_head_but_not_get(
+def test_declaration_ends_the_failed_first_upload_of_a_key_that_may_use_head_but_not_get(
     tmp_path: Path, proxy: S3Faults
 ) -> None:
     proxy.plan_fault("^GET [^?]*/heroctl-", DENIED, times=1000)
     node = RepairingNode(tmp_path, proxy.server.storage())
     node.save()
     assert node.copy("far").error is not None
+    node.declare_write_only("far")
     node.take_snapshot()
     node.repair(HOUR_S)
     assert node.copy("far").is_unread and node.copy("far").error is None

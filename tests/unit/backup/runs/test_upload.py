@@ -25,6 +25,7 @@ from heroctl_core.catalogue.records.backup_records import (
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageError, StorageUnavailable
 from heroctl_core.raft.interface import RaftStatus
+from heroctl_core.released_messages import DECLARATION_HINT
 from tests.harness.backups.backed_up import DAY_MS, BackedUp
 from tests.harness.in_memory.memory_storage import MemoryStorage
 
@@ -166,6 +167,7 @@ def test_copy_found_damaged_is_replaced_and_fully_verified(node: BackedUp) -> No
 
 
 def test_write_only_credentials_are_enough(node: BackedUp) -> None:
+    node.declare_write_only("far")
     far = node.stores["far"]
     far.failures = dict.fromkeys(("head", "list", "get"), PermissionMissing("far: denied"))
     node.planner.run_due()
@@ -174,7 +176,29 @@ def test_write_only_credentials_are_enough(node: BackedUp) -> None:
     assert node.copies()["near"] == "ok" and not node.copy("near").is_unread
 
 
+@pytest.mark.parametrize("denied", [("head", "list", "get"), ("read_start", "get")])
+def test_denied_read_fails_the_copy_until_it_is_declared(
+    node: BackedUp, denied: tuple[str, ...]
+) -> None:
+    node.planner.run_due()
+    node.store()
+    far = node.stores["far"]
+    far.failures = dict.fromkeys(denied, PermissionMissing("far: denied", hint="allow GET"))
+    node.clock.advance(1)
+    node.node._planned.request_run()
+    node.planner.run_due()
+    node.store()
+    assert node.copies()["far"] == "unverified"
+    assert f"allow GET; {DECLARATION_HINT}" in str(node.copy("far").error)
+    node.declare_write_only("far")
+    node.store()
+    assert node.copy("far").is_unread and node.copy("far").error is None
+    far.failures.clear()
+    assert far.head(node.newest.name).size_bytes == node.newest.size_bytes
+
+
 def test_expired_key_is_not_taken_for_a_write_only_one(node: BackedUp) -> None:
+    node.declare_write_only("far")
     far = node.stores["far"]
     far.failures["head"] = StorageDenied("far: the credentials have expired")
     node.planner.run_due()
