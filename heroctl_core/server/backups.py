@@ -115,6 +115,7 @@ def build_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
     lag = status.outlook
     report: BackupStatusJson = {
         **overview,
+        "failures": [],
         "next_run": schedule.to_json()["next_at"][0] if schedule.enabled else None,
         "keys": [*node.doctor.keys()],
         "recovery_point": status._serialize_recovery_point(),
@@ -128,7 +129,8 @@ def build_backup_status(node: ApiNode, actor: Actor) -> BackupStatusJson:
     state = status.to_json(actor)
     # A node that has just caught up may not have published its mode yet.
     state["has_quorum"] = is_current and (status.has_quorum or state["mode"] == "STARTING")
-    return {**report, "failures": list_backup_failures(report, state, node.backups.runs())}
+    report["failures"] = list_backup_failures(report, state, node.backups.runs())
+    return report
 
 
 def _catch_up(node: ApiNode) -> bool:

@@ -196,8 +196,9 @@ def test_replaced_disk(site: OperatedSite, node: SiteMachine) -> None:
     assert node.run("backup", "flush").returncode == 10
     assert MOUNT_HINT in node.run("backup", "doctor").stdout
     node.must(*MOUNT_HINT.partition("run: heroctl ")[2].split())
-    with node.operate(accepted_loss="acknowledge", situation="acknowledge") as operator:
-        operator.resolve_status()
+    node.write("third")
+    wait(lambda: node.run("backup", "status").returncode == 10)
+    site.check_backups()
 
 
 def test_run_while_backups_are_off(node: SiteMachine) -> None:
