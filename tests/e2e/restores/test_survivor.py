@@ -171,8 +171,8 @@ def test_refusals_without_a_quorum_name_the_next_step(open_member, heroctl, monk
     wait(lambda: survivor.status().is_ready)
     findings = heroctl("backup", "doctor", code=1)
     assert "next at" not in findings and findings.count("backups are on hold") == 2
-    assert "next run: on hold" in heroctl("backup", "status", code=10)
-    assert "on hold while" in heroctl("backup", "status", "-o", "json", code=10)
+    assert "next run: on hold" in heroctl("backup", "status", code=1)
+    assert "on hold while" in heroctl("backup", "status", "-o", "json", code=1)
     assert "on hold while" in heroctl("backup", "schedule")
     assert "suspended" in heroctl("alert", "list")
     (command,) = re.findall(r"run: heroctl (.*)", heroctl("cluster", "resume"))
