@@ -154,7 +154,7 @@ def force_bootstrap_of_stopped_survivor(site: ReadmeSite) -> None:
     survivor = site.members[2]
     lost = lose_two_machines(site, survivor)
     survivor.kill()
-    survivor.run(quote_manual("heroctl snapshot save") + " --include-uncommitted")
+    survivor.run(quote_manual("heroctl snapshot save"))
     restore = quote_manual("heroctl snapshot restore").replace("--latest", "emergency.tar.gz")
     survivor.run(f"{restore} --others-destroyed {CONFIRMATION}")
     site.start(survivor)

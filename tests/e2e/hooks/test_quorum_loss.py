@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import json
 import os
-import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -68,11 +67,6 @@ def test_service_keeps_its_writes_and_its_data_through_the_loss_of_its_quorum(se
         "snapshot restore emergency.tar.gz --force-bootstrap --yes --confirm-cluster heroctl",
     )
     assert restored.returncode == 0, restored.stderr
-    if "may not have been acknowledged" in restored.stderr:
-        (safety_copy,) = re.findall(r"safety copy of the previous state: (.*)", restored.stdout)
-        wait(lambda: survivor.read_status()["is_ready"], every_s=POLL_S)
-        kept = run_heroctl(survivor, f"snapshot restore-object {safety_copy} setting/write-* --yes")
-        assert kept.returncode == 0, kept.stderr
 
     # The survivor accepts writes as a cluster of one, and has lost nothing.
     orders_to_keep = ["saved", "after-flush", "without-quorum", "after-snapshot"]

@@ -175,7 +175,11 @@ class BackupModel:
         if all(self._is_restorable(state, keys) for state in wanted):
             return False
         if request.at_ms is not None:  # Nothing stored may show whether writes followed.
-            is_stored_time = request.at_ms <= found.view.time_ms
+            is_replaced = any(
+                state.view.time_ms > request.at_ms and state.timeline != found.timeline
+                for state in self._history.truth
+            )
+            is_stored_time = is_replaced or request.at_ms <= found.view.time_ms
             return is_stored_time and any("stored changes end at" in each for each in possible_loss)
         # It must be the latest state of which the destinations have any trace.
         truth = self._history.truth

@@ -447,6 +447,20 @@ def test_time_after_the_stored_changes_needs_proof_or_permission(site: Repositor
     assert not site.warnings
 
 
+def test_time_between_two_generations_selects_the_recorded_end(site: RepositorySite) -> None:
+    site.write("a")
+    at_ms = site.cluster.time_ms + 60_000
+    successor = restore(site.cluster, 7, 10_000)
+    successor.time_ms += HOUR_MS
+    successor.replaces = {get_timeline_id(site.cluster): site.cluster.machine.revision + 1}
+    put(successor, "later")
+    site.far.store_snapshot(successor)
+    with pytest.raises(RecoveryError, match="stored changes end"):
+        site.recover(at_ms=at_ms)  # The last change that the successor saw is missing.
+    site.write("b")
+    assert site.recover(at_ms=at_ms) == {"a", "b"}
+
+
 def test_next_snapshot_shows_that_changes_before_it_were_not_stored(site: RepositorySite) -> None:
     site.write("a")
     at_ms = put(site.cluster, "never sent")
