@@ -24,7 +24,13 @@ from heroctl_core.errors import Invalid, UsageError
 
 from ..cluster import connection
 from ..setup.key_node import load_node_config
-from ..setup.keys import load_keys_for_kit, read_backup_key, read_external_copy, write_kit
+from ..setup.keys import (
+    list_read_destinations,
+    load_keys_for_kit,
+    read_backup_key,
+    read_external_copy,
+    write_kit,
+)
 from ..terminal import output
 from .key_change import finish_key_change, install_kit, write_new_kit
 
@@ -71,6 +77,7 @@ def _print_key_id(file: str) -> None:
 def _confirm_external_key_copy(addr: str | None, copy: str) -> None:
     key = read_external_copy(copy)
     with connection.connect(addr) as client:
+        _refuse_outdated_kit(TypedApi(client))
         try:
             result = TypedApi(client).confirm_backup_key(key.key_id, list_key_ids([key])[1:])
         except Invalid:  # Release 0.7.0 does not know the second field.
@@ -82,6 +89,22 @@ def _confirm_external_key_copy(addr: str | None, copy: str) -> None:
         {"key_id": key.key_id},
         text=lambda: output.print_line(f"{key.key_id}: confirmed as a copy of the cluster key"),
     )
+
+
+def _refuse_outdated_kit(api: TypedApi) -> None:
+    """Raise UsageError if the kit names a former destination that has no move marker."""
+    if not (named := [storage for kit in list_read_destinations() for storage in kit]):
+        return
+    from heroctl_core.backup.inventory.destination_records import compute_url_id  # This is slow.
+
+    alerts = api.get_status().get("alerts", ())
+    former = {alert.get("subject") for alert in alerts if alert.get("name") == "backup_moved"}
+    for storage in named:
+        if compute_url_id(storage) in former:
+            raise UsageError(
+                f"this kit is outdated: the backups have moved away from {storage.name}",
+                hint="on a node, run heroctl key kit FILE, and then heroctl key confirm FILE",
+            )
 
 
 @click.command(

@@ -343,14 +343,18 @@ def read_kit_destinations(file: str, given: Storage | None = None) -> list[Stora
     return _parse_kit_destinations(text, given)
 
 
+def list_read_destinations() -> list[list[Storage]]:
+    """Return the destinations of each kit that this command has read."""
+    return list(click.get_current_context().meta.get(_READ_DESTINATIONS, []))
+
+
 def list_known_destinations(machine: local.LocalMachine) -> list[list[Storage]]:
     """Return the destinations of the local node, and then those of each kit of this command."""
     own = [] if machine.config is None else list(machine.config.backup.storage)
     if own and (aws := load_aws_defaults(machine.data_dir)):
         own = list(map(aws.apply, own))
-    already_read = click.get_current_context().meta.get(_READ_DESTINATIONS, [])
     readable = [str(file) for file in machine.key_files if os.access(file, os.R_OK)]
-    return [own, *already_read, *map(read_kit_destinations, readable)]
+    return [own, *list_read_destinations(), *map(read_kit_destinations, readable)]
 
 
 def _parse_kit_destinations(text: str, given: Storage | None) -> list[Storage]:

@@ -10,7 +10,7 @@ from ..catalogue.records.backup_records import Archive, RestoreTest, Run
 from ..catalogue.records.collisions import Collision
 from ..catalogue.records.damage import DamageFinding
 from ..catalogue.records.earlier_cluster import EarlierCluster
-from ..catalogue.records.record_types import MissedWrites
+from ..catalogue.records.record_types import FormerDestination, MissedWrites
 from ..crypto.renewal import Renewal
 from ..values.tasks import Task
 
@@ -49,6 +49,7 @@ class BackupFacts:
         has_key: Whether a backup key or a recipient is configured.
         unconfirmed_ms: When the generation started waiting for confirmation.
         uncopied_key: The id of a key that may exist only on the nodes.
+        former_destinations: The destinations that still need a move marker, by URL id.
         key_problem: Why this node cannot encrypt with the cluster's current key.
         runs: The recorded backup runs.
         archives: The recorded snapshots.
@@ -71,6 +72,7 @@ class BackupFacts:
     has_key: bool = True
     unconfirmed_ms: int | None = None
     uncopied_key: str | None = None
+    former_destinations: Mapping[str, FormerDestination] = field(default_factory=dict)
     key_problem: str | None = None
     runs: tuple[Run, ...] = ()
     archives: tuple[Archive, ...] = ()

@@ -23,7 +23,7 @@ from ..catalogue.coordination.tasks import Tasks
 from ..catalogue.records.backup_records import filter_copies, list_active_locations
 from ..catalogue.records.backup_store import Backups as Records
 from ..catalogue.records.collisions import read_collision
-from ..catalogue.records.declarations import CONFLICT, MEMBERS, MISSED_WRITES
+from ..catalogue.records.declarations import CONFLICT, FORMER_DESTINATIONS, MEMBERS, MISSED_WRITES
 from ..catalogue.records.earlier_cluster import read_earlier_cluster
 from ..config.model import Backup
 from ..raft.interface import Mode, RaftStatus, Replicator
@@ -234,6 +234,7 @@ class Observer:
             has_key=bool(config.encryption_key_file or config.encryption_recipients),
             unconfirmed_ms=self._find_restore_unconfirmed_since_ms(),
             uncopied_key=self.uncopied_key(),
+            former_destinations=records._load_backup_records(FORMER_DESTINATIONS),
             key_problem=self.key_problem(),
             runs=tuple(records.runs()),
             archives=tuple(filter_copies(archives, locations)),

@@ -259,6 +259,13 @@ RULES: Final = (
         ("heroctl key confirm KIT",),
     ),
     AlertRule(
+        "backup_moved",
+        _WARNING,
+        backups.check_backup_moved,
+        "write a new recovery kit on a node, replace the one in your vault, and confirm it",
+        ("heroctl key kit FILE", "heroctl key confirm FILE"),
+    ),
+    AlertRule(
         "restore_test_overdue",
         _CRITICAL,
         backups.check_restore_test_overdue,

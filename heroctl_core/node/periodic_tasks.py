@@ -42,6 +42,7 @@ def build_periodic_tasks(
             node.backups.begin_restore_test,
             FullDiskHandover(node).hand_over_if_needed,
         ),
+        node.backups.move_markers.retry_if_due,
         node.backup_health.refresh_cache,
         node.backup_config.publish_digest,
         node.file_reporter.publish,

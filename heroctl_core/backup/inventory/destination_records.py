@@ -34,6 +34,7 @@ from ...catalogue.records.declarations import (
     COLLISIONS,
     DAMAGE,
     DESTINATIONS,
+    FORMER_DESTINATIONS,
     HOLD,
     MISSED_WRITES,
     PASS_PROGRESS,
@@ -42,7 +43,7 @@ from ...catalogue.records.declarations import (
     RETENTION,
 )
 from ...catalogue.records.missed_writes import request_missed_write_check
-from ...catalogue.records.record_types import DestinationUrls
+from ...catalogue.records.record_types import DestinationUrls, FormerDestination
 from ...config.destinations import format_destination, identify_endpoint
 from ...config.model import Storage
 from ...errors import StorageError
@@ -97,6 +98,9 @@ def update_destination_records(
         url_ids = dict(recorded.url_ids)
         before = set(url_ids.values())
         after = set(configured.values())
+        for name, url_id in url_ids.items():
+            if after and url_id not in after:
+                _record_former_destination(backups, name, url_id)
         for location in locations:
             name = location.name
             is_replaced = url_ids.get(name) in before - after and configured[name] not in before
@@ -113,6 +117,11 @@ def update_destination_records(
         if before - after and after - before:
             _request_snapshot(replicator, backups, node)
     DESTINATIONS.write(backups, DestinationUrls(configured))
+
+
+def _record_former_destination(backups: Backups, name: str, url_id: str) -> None:
+    """Record that a destination needs a move marker, unless a reload has recorded that."""
+    FORMER_DESTINATIONS[url_id].change(backups, lambda kept: kept or FormerDestination(name))
 
 
 def _has_recorded_backups(backups: Backups, location: Location) -> bool:

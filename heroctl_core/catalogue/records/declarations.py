@@ -143,6 +143,7 @@ COLLISIONS: Final = RecordFamily("trouble/", types.CollisionRecord)
 PASS_PROGRESS: Final = RecordFamily("verified/", types.PassProgress)
 DELETING: Final = RecordFamily("deleting/", types.DeletionMarker)  # By DESTINATION/SNAPSHOT.
 VISIBILITY: Final = RecordFamily("visible/", types.DirectoryVisibility)  # By DESTINATION/NODE.
+FORMER_DESTINATIONS: Final = RecordFamily("moved/", types.FormerDestination)  # By URL id.
 
 # Restores and timelines.
 HOLD: Final = Record("hold", RetentionHold, parse_retention_hold)

@@ -232,6 +232,25 @@ class ConfigDigest(TypedDict):
     digest: str
 
 
+@dataclass(frozen=True, slots=True)
+class FormerDestination:
+    """A destination that the cluster has left, and that has no move marker yet.
+
+    Attributes:
+        name: Its name in the former configuration.
+        marker: The name of the marker.
+        sealed: Its encrypted settings. They are unknown if the move took effect through a restart.
+        problem: Why the marker could not be stored, or None before the first failure.
+        has_new_kit: Whether an operator has confirmed a recovery kit since the move.
+    """
+
+    name: str
+    marker: str = ""
+    sealed: str = ""
+    problem: str | None = None
+    has_new_kit: bool = False
+
+
 class KeyCopy(TypedDict):
     """An operator's confirmation of having a copy of a backup key."""
 

@@ -505,3 +505,69 @@ def test_recovery_turns_backups_on_again(
     )
     recover(new, "--others-destroyed")
     wait(lambda: [*site.store.glob("*-g2-*.tar.gz")], every_s=0.1)
+
+
+def move_backups(node: SiteMachine) -> None:
+    moved = node.site.directory / "moved"
+    moved.mkdir()
+    node.share_backups(storage={"type": "local", "path": str(moved)})
+    node.must("backup", "run")
+
+
+def has_move_alert(node: SiteMachine) -> bool:
+    return any(alert["name"] == "backup_moved" for alert in node.get("/v1/status")["alerts"])
+
+
+@pytest.mark.parametrize("is_mount_point", [False, True])
+def test_move_marker_is_retried_after_a_restart(
+    site: OperatedSite, node: SiteMachine, new: SiteMachine, is_mount_point: bool
+) -> None:
+    bring_back = move_away(site.store)
+    if is_mount_point:
+        site.store.mkdir()
+    move_backups(node)
+    wait(lambda: has_move_alert(node), every_s=0.1)
+    node.write("second")
+    node.stop()
+    if is_mount_point:
+        site.store.rmdir()
+    bring_back()
+    node.start()
+    wait(lambda: [*site.store.glob("*.moved")] and not has_move_alert(node), every_s=0.1)
+    node.kill()
+    assert "moved away" in new.run(*new.recover_command, *YES).stderr
+
+
+@pytest.mark.parametrize("begins_with_old_kit", [False, True])
+def test_move_away_from_a_lost_destination(
+    site: OperatedSite, node: SiteMachine, begins_with_old_kit: bool
+) -> None:
+    move_away(site.store)
+    move_backups(node)
+    wait(lambda: has_move_alert(node), every_s=0.1)
+    new_kit = site.directory / "new-kit"
+    with node.operate(FILE=new_kit) as operator:
+        if begins_with_old_kit:
+            operator.resolve_refusal("this kit is outdated", "key", "confirm", site.kit)
+        else:
+            operator.resolve_alert("backup_moved")
+        site.kit = new_kit
+        site.store = site.directory / "moved"
+
+
+def test_move_through_a_restart(site: OperatedSite) -> None:
+    """The node no longer knows the old destination, so only a new kit helps."""
+    node = site.add_machine()
+    node.must("key", "generate", site.kit)
+    node.install_key()
+    node.must("cluster", "bootstrap")
+    node.start()
+    node.wait_for_snapshot()
+    node.must("key", "confirm", site.kit)
+    node.stop()
+    site.store = site.directory / "moved"
+    site.store.mkdir()
+    node.install_key()
+    node.start()
+    with node.operate(FILE=site.directory / "new-kit") as operator:
+        operator.resolve_alert("backup_moved")

@@ -138,7 +138,7 @@ def test_new_destination_does_not_inherit_the_progress_of_the_old_one(site, monk
 def test_restart_that_close_overtakes_does_not_mark_the_destination_as_moved(site, monkeypatch):
     site.backups.start()
     monkeypatch.setattr(Scheduler, "close", lambda _: site.backups.prevent_restarts())
-    monkeypatch.setattr(assembly, "mark_former_destinations", mark := Mock())
+    monkeypatch.setattr(site.backups.move_markers, "mark_dropped", mark := Mock())
     site.move_destination("second")
     site.backups.restart_if_needed()
     assert not mark.called
