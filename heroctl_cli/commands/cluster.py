@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -11,8 +10,9 @@ import click
 
 from heroctl_core.base.formatting import format_age, shell_quote
 from heroctl_core.client.typed_api import TypedApi
-from heroctl_core.errors import Busy, NotFound, RecoveryError, Unreachable
+from heroctl_core.errors import NotFound, RecoveryError, Unreachable
 
+from ..backups.old_machines import declare_offline
 from ..backups.restores import read_confirmation
 from ..backups.status_report import warn_about_holds
 from ..cluster import connection, local
@@ -157,7 +157,7 @@ def _resume_cluster(addr: str | None, data_dir: Path | None, *, others_destroyed
         client = connection.connect(addr, data_dir=data_dir)
     except Unreachable:
         is_local = not connection.is_cluster_specified(addr)
-        if others_destroyed and is_local and data_dir and _declare_offline(data_dir):
+        if others_destroyed and is_local and data_dir and declare_offline(data_dir):
             return
         raise
     with client:
@@ -170,21 +170,6 @@ def _resume_cluster(addr: str | None, data_dir: Path | None, *, others_destroyed
     text = f"node {status['node']}: {state}"
     output.print_result(status, text=lambda: output.print_line(text))
     warn_about_holds(status)  # A cluster can be paused and unconfirmed, but this ends only one.
-
-
-def _declare_offline(data_dir: Path) -> bool:
-    """Record the declaration in a stopped, unconfirmed node. Return False for any other node."""
-    from heroctl_core.node.restores.declaration import record_declaration  # This import is slow.
-
-    try:
-        if not (os.access(data_dir / "CURRENT", os.F_OK) and record_declaration(data_dir)):
-            return False
-    except Busy:  # The node is starting, or has no socket.
-        return False
-    text = f"{data_dir}: old machines declared destroyed; start the node to resume backups"
-    result = {"data_dir": str(data_dir), "others_destroyed": True}
-    output.print_result(result, text=lambda: output.print_line(text))
-    return True
 
 
 @click.command(

@@ -436,6 +436,7 @@ class OperationsModel:
     def _follow_advice(self) -> None:
         self._read_alert_names()
         lasting = {"revisions_lost"}  # It reports a fact until that leaves the recovery window.
+        lasting.add("backup_moved")  # It may need a new kit, and this operator has no vault.
         if self._site.down:
             lasting |= {"copy_failed", "changes_late"}
         follow_alerts(self._site, self._machine, lasting)
