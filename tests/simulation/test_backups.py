@@ -37,7 +37,6 @@ CAUGHT_BY = {
     "backup-unreadable-snapshot": (120, WRONG),
     "backup-unreadable-segment": (16, "unnamed object"),
     "backup-unreadable-rival": (61, WRONG),
-    "backup-unreadable-base": (798, WRONG),
     "backup-unreachable": (8, WRONG),
     "backup-exact-target": (22, REFUSED),
     "backup-watchdog": (3, "endless wait"),

@@ -20,16 +20,7 @@ from tests.harness.operators.leak_runbook import EmbeddedNodes, Pods, Servers, f
 from tests.harness.operators.operated_site import OperatedSite
 from tests.harness.polling import wait
 
-REVOCATION = re.compile(r"^ +(\w+)(?: \(.*\))?: heroctl (acl token .*)", re.MULTILINE)
-SUMMARY = re.compile(r"after the backup: (.*); to revoke (?:it|one): heroctl (acl token .*)")
-
-
-def find_revocations(output: str) -> dict[str, str]:
-    """Return the printed command for each token, whether it has its own line or shares one."""
-    revocations = dict(REVOCATION.findall(output))
-    for names, command in SUMMARY.findall(output):
-        revocations |= {name: command.replace("NAME", name) for name in names.split(", ")}
-    return revocations
+ADMINISTRATOR = re.compile(r"no administrator token remains; .*: heroctl (.*)")
 
 
 class Leak:
@@ -64,20 +55,20 @@ class Leak:
         for path in new_backups:
             assert opens(self.site.kit, path) and not opens(self.kit, path), path
 
-    def restore_and_revoke(self, *command: object) -> None:
-        """Restore a state that has the leaked tokens, and run the commands that this prints."""
+    def restore(self, *command: object) -> None:
+        """Restore a state that has the leaked tokens, and run the command that this prints."""
         cluster = self.cluster
         node = self.cluster.first
         plan = node.must(*command, "--dry-run")
         result = node.must(*command, "--yes", "--confirm-cluster", cluster.name)
         print(result)
-        revocations = find_revocations(result.partition("restored:")[2])
-        assert revocations.keys() == self.tokens.keys()
-        assert find_revocations(plan) == revocations
+        assert all("bob (deleted), operator (replaced)" in text for text in (plan, result))
         cluster.start()
-        assert all(self.cluster.accepts(token, node) for token in self.tokens.values())
-        node.must(*shlex.split(revocations["bob"]))
-        cluster.token = find_token(node.must(*shlex.split(revocations["operator"])))
+        tokens = (*self.tokens.values(), cluster.token)
+        [command_line] = ADMINISTRATOR.findall(result)
+        wait(lambda: node.get("/v1/status")["is_ready"], every_s=0.1)
+        assert not any(cluster.accepts(token, node) for token in tokens)
+        cluster.token = find_token(node.must(*shlex.split(command_line)))
         wait(lambda: node.get("/v1/status")["fencing"] == "serving", every_s=0.1)
 
 
@@ -112,18 +103,18 @@ def test_old_kit_and_tokens_stay_locked_out(tmp_path: Path, deployment: type[Ser
         cluster.replace_tokens()
         leak.check_is_locked_out()
 
-        leak.restore_and_revoke("snapshot", "restore", *at_leak, "--online")
+        leak.restore("snapshot", "restore", *at_leak, "--online")
         cluster.back_up()
         leak.check_is_locked_out()
 
         for node in cluster.nodes:
             node.stop()
-        leak.restore_and_revoke("snapshot", "restore", archive)
+        leak.restore("snapshot", "restore", archive)
         cluster.back_up()
         leak.check_is_locked_out()
 
         cluster.replace_machines()
-        leak.restore_and_revoke("recover", site.store, *at_leak, "--others-destroyed")
+        leak.restore("recover", site.store, *at_leak, "--others-destroyed")
         if deployment is not Servers:  # Only the backups of `init` clusters have these settings.
             cluster.first.share_backups()
         cluster.first.wait_for_snapshot()

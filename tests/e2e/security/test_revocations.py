@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shlex
 from pathlib import Path
 
 import pytest
@@ -82,10 +81,7 @@ def test_leaked_credentials_stay_out(
         wait(lambda: run(["backup", "flush"]) == 0)
         earlier = set(backups.rglob("*"))
 
-        text = heroctl("snapshot", "restore", tmp_path / "before.tar.gz", "--online", *CONFIRM)
-        for line in text.splitlines():
-            if command := line.partition("): heroctl ")[2]:
-                heroctl(*shlex.split(command))
+        heroctl("snapshot", "restore", tmp_path / "before.tar.gz", "--online", *CONFIRM)
         for token in leaked:
             with pytest.raises(Denied):
                 plane.acl.authenticate(token)

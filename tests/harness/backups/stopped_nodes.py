@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -111,6 +112,14 @@ class StoppedNode:
         """Save the state on disk as an archive."""
         offline.save(self.local(), target, clock=self.clock)
         return target
+
+    def save_regular(self, target: Path) -> Path:
+        """Save the state on disk as a node with a quorum would, so that it counts as a backup."""
+        build = offline._build_manifest_header
+        with patch.object(
+            offline, "_build_manifest_header", lambda *given: replace(build(*given), stale=False)
+        ):
+            return self.save(target)
 
 
 def copy_node(source: Path, target: Path) -> None:

@@ -116,7 +116,6 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, object]]] = {
     "backup-unreadable-snapshot": (shortfalls, "could_snapshot_be_better", _return(False)),
     "backup-unreadable-segment": (Replay, "find_unreadable_segment", _return(None)),
     "backup-unreadable-rival": (shortfalls, "could_be_rival", _return(False)),
-    "backup-unreadable-base": (shortfalls, "is_base_of_rival", _return(False)),
     "backup-unreachable": (shortfalls, "is_unreadable_by_design", _return(True)),
     "backup-exact-target": (RecoveryRun, "_is_target_reached", _return(None)),
     "backup-watchdog": (Watchdog, "guard", lambda _, storage, _timeout_s=0: storage),

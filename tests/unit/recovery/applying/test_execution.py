@@ -48,7 +48,7 @@ def prepared(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Create a node's data and an archive of it, for each test to copy."""
     path = tmp_path_factory.mktemp("prepared")
     node = StoppedNode(path / "data").begin().fill()
-    node.save(path / "snap.tar.gz")
+    node.save_regular(path / "snap.tar.gz")
     life_after_the_snapshot(node)
     return path
 
