@@ -119,7 +119,7 @@ class MoveMarkers:
                 problem = error.message
         # While the URL counts as current, `update_destination_records` would add the record again.
         recorded = DESTINATIONS.read(self._backups)
-        is_current = recorded is not None and url_id in recorded.url_ids
+        is_current = recorded is not None and url_id in recorded.url_ids.values()
         is_needless = problem is None or (record.has_new_kit and not record.sealed)
         update = partial(_apply_result, record, problem, is_done=is_needless and not is_current)
         FORMER_DESTINATIONS[url_id].change(self._backups, update)
