@@ -23,7 +23,7 @@ RECORD_KEEPERS = {
 UPLOAD_FOLLOWERS = {
     *("alerts/backup_rules.py", "node/monitoring/node_status.py", "backup/continuous/progress.py"),
     *("backup/health/restore_test_history.py", "backup/shared_directory.py"),
-    "node/backups/stored_copy_doctor.py",
+    *("node/backups/stored_copy_doctor.py", "backup/storage/mount_point.py"),
 }
 
 
