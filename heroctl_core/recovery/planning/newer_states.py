@@ -8,7 +8,7 @@ it leaves behind. This module performs no I/O.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ...base.clock import rfc3339
 from ...base.formatting import shell_quote
@@ -16,10 +16,7 @@ from ...raft.generations.messages import KEEP_SURVIVOR_COMMANDS
 from ...raft.network.handshake import Lineage, extends_lineage
 from ...snapshot.manifest import ManifestHeader
 from ...values.timeline_ids import get_generation, list_ancestry, shorten_id
-from ..facts import ProbedPeer, RestoreOptions, RestoreRefusal, StoredEnds, TimelineEnd
-
-if TYPE_CHECKING:
-    from .plan import RestorePlan
+from ..facts import ProbedPeer, RestoreOptions, RestoreRefusal, StoredEnds, TargetFacts, TimelineEnd
 
 _TO_DISCARD: Final = (
     "or, to discard those writes, stop all nodes and restore without --force-bootstrap"
@@ -27,12 +24,15 @@ _TO_DISCARD: Final = (
 
 
 def refuse_outdated_survivor(
-    plan: RestorePlan, peers: Sequence[ProbedPeer], newer_backup: TimelineEnd | None
+    head: ManifestHeader,
+    present: TargetFacts,
+    peers: Sequence[ProbedPeer],
+    newer_backup: TimelineEnd | None,
+    options: RestoreOptions,
 ) -> tuple[RestoreRefusal, ...]:
     """Refuse a forced bootstrap from a snapshot without a quorum, if a later state is known."""
-    head, present, options = plan.archive.header, plan.present, plan.options
     is_emergency_snapshot = head.stale and head.made_of is None and not options.undo
-    if not (options.force_bootstrap and is_emergency_snapshot) or plan.is_finishing:
+    if not (options.force_bootstrap and is_emergency_snapshot):
         return ()
     saved = _rank_log(head, head.lineage, (head.raft_term, head.raft_index))
     own = _rank_log(head, present.lineage, present._log_end)
@@ -73,11 +73,10 @@ def _format_survivor_commands(rank: tuple[int, ...]) -> str:
     return f"heroctl snapshot save {file}, then heroctl snapshot restore {file} --force-bootstrap"
 
 
-def warn_about_survivors(plan: RestorePlan, peers: Sequence[ProbedPeer]) -> list[str]:
+def warn_about_survivors(
+    head: ManifestHeader, present: TargetFacts, peers: Sequence[ProbedPeer]
+) -> list[str]:
     """Name the other running members that may have writes which this node cannot list as losses."""
-    if not plan.options.force_bootstrap:
-        return []
-    present = plan.present
     names = ", ".join(
         f"{peer.address} ({peer.name})"
         for peer in peers
@@ -86,7 +85,7 @@ def warn_about_survivors(plan: RestorePlan, peers: Sequence[ProbedPeer]) -> list
     )
     warning = (
         f"running members may have newer writes, which this restore discards: {names}; if heroctl "
-        f"status there shows a revision above {plan.archive.header.revision:d}, run this instead "
+        f"status there shows a revision above {head.revision:d}, run this instead "
         f"on the member with the highest: {KEEP_SURVIVOR_COMMANDS}"
     )
     return [warning] if names else []
