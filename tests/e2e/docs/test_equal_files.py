@@ -104,6 +104,8 @@ def test_restarted_member_resumes_or_lists_again(members: Members, cp: Client) -
 
     # A closing member compacts its log, which by then is ahead of the file's cursor.
     wait(lambda: cp.settings.put("other", 1))
+    with Client(f"unix:{members.directory}/data/node-3/heroctl.sock") as member:
+        wait(lambda: member.settings.get("other"))  # A follower learns of a commit later.
     members.stop(3, signal.SIGTERM)
     wait(lambda: cp.settings.put("prices/tea", 5))
     cp.settings.delete("prices/milk")
