@@ -76,7 +76,7 @@ def test_a_status_that_ignores_findings_is_caught(worker: Executor) -> None:
     assert str(run.violation).startswith("disagreement")
 
 
-@pytest.mark.parametrize("seed", [22, 41])
+@pytest.mark.parametrize("seed", [22, 43])
 def test_restores_keep_writes_and_revocations(worker: Executor, seed: int) -> None:
     run = worker.submit(run_site, "operations", seed).result()
     assert run.violation is None, run.command()
