@@ -11,6 +11,7 @@ import pytest
 from heroctl_core.backup.naming.names import parse_segment_name
 from heroctl_core.backup.storage.factory import CHANGES
 from heroctl_core.catalogue.records.backup_store import list_damage
+from tests.harness.simulation.advice import follow_alerts
 from tests.harness.simulation.site import YES, SimulatedSite, SiteMachine, open_site
 from tests.harness.simulation.threads import let_time_pass, skip_time
 
@@ -218,10 +219,12 @@ def test_skip_marker_expires_with_the_segments_around_it(site: SimulatedSite) ->
     assert_healthy(machine)
 
 
-def test_leaving_a_destination_that_is_gone_raises_no_alert(site: SimulatedSite) -> None:
+def test_leaving_a_destination_that_is_gone_only_needs_a_new_kit(site: SimulatedSite) -> None:
     machine = start_cluster(site, far="first")
     site.down.add("first")
     configure(machine, far="second")
+    assert [alert.name for alert in machine.read_alerts()] == ["backup_moved"]
+    follow_alerts(site, machine, ())
     assert_healthy(machine)
 
 
@@ -267,7 +270,7 @@ def test_destination_that_is_down_since_a_recovery_has_no_missing_copies(site):
     start_cluster(site, near="first", far="second").kill()
     site.down.add("second")
     machine = site.add_machine()
-    source = f"s3://first --s3-role --key-file {site.kit}"
+    source = f"s3://first --s3-role --key-file {site.kit} --allow-older"
     machine.require(f"recover {source} {machine.address_option} {YES}")
     machine.start()
     let_time_pass(SETTLE_S)

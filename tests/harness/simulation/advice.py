@@ -65,7 +65,9 @@ def follow_hints(site: SimulatedSite, machine: SiteMachine, command: str) -> Com
 
 def _run_completed(site: SimulatedSite, machine: SiteMachine, command: str) -> CommandResult:
     """Fill in the recovery kit, answer the prompt, and stop the node for an offline restore."""
-    command = re.sub(r"\bKIT\b", str(site.kit), command)
+    if command == "key kit FILE":  # The new kit replaces the one in the vault.
+        site.kit = site.kit.with_name(f"{site.kit.name}-new")
+    command = re.sub(r"\bKIT\b|(?<=^key kit )FILE|(?<=^key confirm )FILE", str(site.kit), command)
     if not command.startswith("snapshot restore "):
         return machine.run(command)
     command = command.replace("snapshot restore", f"snapshot restore {YES}")

@@ -70,15 +70,17 @@ class RequestsModel:
         self._last_write = 0
         self._buckets: list[SimulatedBucket] = []
         locations = []
+        storages = []
         for name in ("near", "far")[: random.choice((1, 1, 2))]:
             denial = random.choice(OVERWRITE_DENIALS) if random.random() < 0.5 else None
             is_write_only = random.random() < 0.5
             bucket = SimulatedBucket(name, f"{seed} {name}", self._clock, denial)
             self._buckets.append(bucket)
             locations.append(bucket.open(is_write_only=is_write_only))
+            storages.append(Storage("s3", name, bucket=name, write_only=is_write_only))
             self._log.append(f"{name} (write-only: {is_write_only}, overwrites: {denial})")
         block = Backup(
-            storage=tuple(Storage("s3", each.name, bucket=each.name) for each in self._buckets),
+            storage=tuple(storages),
             retention_days=1,
             keep_at_least=1,
             continuous=Continuous(keep_days=1),

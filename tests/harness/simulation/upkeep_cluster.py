@@ -105,6 +105,7 @@ class UpkeepCluster:
             node=_NODE,
             every_s=10,
         )
+        write_only = {each.name for each in self._config.backup.storage if each.write_only}
         uploaders = [
             SnapshotUploader(
                 *(replicator, backups, each.snapshots, [KEY], clock, counters),
@@ -113,6 +114,7 @@ class UpkeepCluster:
                 spool_dir=self._directory,
                 collisions=collisions,
                 is_closing=lambda: False,
+                is_write_only=each.name in write_only,
             )
             for each in (own, *locations)
         ]
