@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from heroctl_core.recovery.shared_config import COPY_FILE
 from tests.harness.operators.operated_site import YES, OperatedSite, move_away
 from tests.harness.polling import wait
 
@@ -31,6 +32,7 @@ def add_members(site, node, count):
     for member in members:
         member.join(node)
     wait(lambda: all("first" in member.list_writes() for member in members))
+    wait(lambda: all((member.data_dir / COPY_FILE).exists() for member in members))
     return members
 
 
