@@ -128,6 +128,7 @@ def test_unreachable_destination_is_checked_before_its_upload(node: CheckedNode,
 
 
 def test_write_only_destination_stops_nothing(node: CheckedNode) -> None:
+    node.declare_write_only("far")
     node.store_junk()
     denied = PermissionMissing("far: AccessDenied")
     node.fail(list=denied, get=denied, head=denied)
