@@ -17,7 +17,7 @@ _START_STEPS: Final = {  # These are keyed by whether the node has a systemd uni
 }
 _LAST_RESORT: Final = (
     "last resort, only if the missing nodes are permanently lost and no other node has a quorum:",
-    "  run these on the node with the highest revision; writes that it does not have are lost",
+    "  run these on a survivor; writes that only the missing nodes have are lost",
     # If the file remains from an earlier outage, the save fails, and it must not be restored.
     "  {sudo}heroctl snapshot save emergency.tar.gz &&",
     "  {sudo}heroctl snapshot restore emergency.tar.gz --force-bootstrap",

@@ -57,7 +57,6 @@ class StoredState:
         machine: The state machine with all entries up to `index` applied.
         last_index: The last index in the log.
         last_term: The term of the last entry in the log.
-        uncommitted: The number of uncommitted entries, whether they were applied or left out.
         doubtful: The number of uncommitted writes that were applied.
         committed_revision: The revision after the last committed entry.
         unapplied: Set if the state ends early because an entry failed.
@@ -69,7 +68,6 @@ class StoredState:
     term: int
     last_index: int
     last_term: int
-    uncommitted: int
     doubtful: int
     committed_revision: int
     unapplied: UnappliedEntries | None = None
@@ -112,7 +110,6 @@ def read_state_until_failure(
     if len(configuration.voters) == 1:
         committed = last_index
     until = last_index if include_uncommitted else committed
-    uncommitted = last_index - committed
     doubtful = 0
     committed_revision = machine.revision
     unapplied = None
@@ -129,7 +126,6 @@ def read_state_until_failure(
     if unapplied is not None:
         # The failed entry may have changed some rows already, so the state is built again.
         until = unapplied.first_index - 1
-        uncommitted = max(0, until - committed)
         machine, _ = _load_initial_state(directory, header, replay.dump)
         for data, index, _ in _read_entries(directory, pending[: until - applied]):
             _apply_entry(machine, data, index)
@@ -141,7 +137,6 @@ def read_state_until_failure(
         term,
         last_index,
         last_term,
-        uncommitted,
         doubtful,
         committed_revision,
         unapplied,

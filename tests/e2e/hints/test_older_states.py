@@ -110,6 +110,15 @@ def test_save_on_a_stopped_member(site, node):
         assert "added   setting second" in node.must("snapshot", "diff", "older.tar.gz", SAVE[-1])
 
 
+def test_save_on_a_stopped_member_that_cannot_ask_the_others(site, node):
+    (stopped,) = add_members(site, node, 1)
+    stopped.stop()
+    stopped.edit_config(tls={})
+    refused = stopped.run(*SAVE)
+    assert refused.returncode == 9 and "add --include-uncommitted" in refused.stderr
+    stopped.must(*SAVE, "--include-uncommitted")
+
+
 def test_time_after_the_last_stored_change(site, node):
     node.share_backups(continuous={"every_s": 3600})
     node.must("backup", "flush")

@@ -75,17 +75,17 @@ def jobs(stored: StoredState) -> list[str]:
 
 def test_empty_log_gives_an_empty_state(tmp_path: Path) -> None:
     stored = Generation(tmp_path / "data", 3).read()
-    assert (stored.index, stored.last_index, stored.uncommitted, jobs(stored)) == (1, 1, 0, [])
+    assert (stored.index, stored.last_index, jobs(stored)) == (1, 1, [])
 
 
 def test_uncommitted_entries_are_included_only_on_request(tmp_path: Path) -> None:
     generation = Generation(tmp_path / "data", 3)
     generation.add(b"\x01", entry(1), entry(2), entry(3), commit=4)
     stored = generation.read()
-    assert (stored.index, stored.term, stored.last_index, stored.uncommitted) == (4, 1, 5, 1)
+    assert (stored.index, stored.term, stored.last_index) == (4, 1, 5)
     assert jobs(stored) == ["job-1", "job-2"]
     everything = generation.read(include_uncommitted=True)
-    assert (everything.index, everything.uncommitted) == (5, 1)
+    assert (everything.index, everything.doubtful) == (5, 1)
     assert jobs(everything) == ["job-1", "job-2", "job-3"]
 
 
@@ -93,7 +93,7 @@ def test_single_voter_treats_its_whole_log_as_committed(tmp_path: Path) -> None:
     generation = Generation(tmp_path / "data", 1)
     generation.add(b"\x01", entry(1), commit=1)
     stored = generation.read()
-    assert (stored.uncommitted, jobs(stored)) == (0, ["job-1"])
+    assert (stored.doubtful, jobs(stored)) == (0, ["job-1"])
 
 
 def test_entries_after_the_snapshot_are_applied_once(tmp_path: Path) -> None:
@@ -104,7 +104,7 @@ def test_entries_after_the_snapshot_are_applied_once(tmp_path: Path) -> None:
     stored = generation.read()
     assert jobs(stored) == ["job-1", "job-2", "job-3"]
     assert stored.machine.revision == 3
-    assert (stored.index, stored.uncommitted) == (5, 0)
+    assert (stored.index, stored.doubtful) == (5, 0)
 
 
 def test_uncommitted_configuration_is_in_effect(tmp_path: Path) -> None:
