@@ -19,13 +19,20 @@ import click
 
 from heroctl_core import Client
 from heroctl_core.base.files import has_systemd_unit
-from heroctl_core.config.model import DEFAULT_CONFIG_FILE, SOCKET_NAME
+from heroctl_core.config.model import (
+    DEFAULT_CONFIG_FILE,
+    SOCKET_NAME,
+    Backup,
+    Cluster,
+    Config,
+    Node,
+)
 from heroctl_core.errors import Busy, NoKey, Unreachable, UsageError, WrongKey
 from heroctl_core.interpreter import suspend_gc
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.recovery.planning.route import RestoreRoute, choose_restore_route
 from heroctl_core.responses.restores import FILE_KEY_HEADER
-from heroctl_core.snapshot.archive import open_archive
+from heroctl_core.snapshot.archive import open_archive, outline
 
 from ..backups import (
     archives,
@@ -43,7 +50,7 @@ from ..terminal import output, progress
 from ..terminal.sections import RestoreCommand
 
 if TYPE_CHECKING:
-    from heroctl_core.recovery.facts import RestoreOptions
+    from heroctl_core.recovery.facts import RestoreOptions, StoredEnds
     from heroctl_core.recovery.source.request import RecoveryRequest
     from heroctl_core.responses.restores import PlanJson
 
@@ -285,6 +292,8 @@ def _restore_offline(
 
             ends = replace(ends, _config=find_node_buckets(machine.config, machine.data_dir))
         stopped = replace(stopped, find_ends=lambda: ends)
+    elif machine.config is None:
+        stopped = replace(stopped, find_ends=partial(_find_ends_from_kit, machine, source.path))
     try:
         with open_restore(
             source.path,
@@ -311,6 +320,20 @@ def _restore_offline(
                 "permanently lost, use --force-bootstrap"
             )
         raise Busy(error.message, hint=hint) from error
+
+
+def _find_ends_from_kit(machine: local.LocalMachine, archive: Path) -> StoredEnds:
+    """List the destinations in a recovery kit, which may know of later writes and revocations."""
+    from heroctl_core.recovery.source.stored_ends import find_stored_ends  # These imports are slow.
+
+    from ..setup.keys import list_known_destinations
+
+    config = Config(
+        Cluster(outline(archive).manifest.header.cluster_name),
+        Node(data_dir=machine.data_dir),
+        backup=Backup(storage=tuple(next(filter(None, list_known_destinations(machine)), ()))),
+    )
+    return find_stored_ends(config, machine.load_keys(), output.print_notice)
 
 
 def _get_stop_instruction(options: RestoreOptions) -> str:

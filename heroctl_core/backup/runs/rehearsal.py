@@ -10,11 +10,16 @@ from ...released_messages import UNCONFIRMED
 def refuse_in_rehearsal(replicator: Replicator) -> None:
     """Raise RecoveryError if the cluster was restored with `--rehearsal`."""
     if replicator.machine.is_rehearsal:
-        raise RecoveryError(
-            "this cluster is a rehearsal: it never writes to a destination or sends alerts",
-            hint="run this on the real cluster; for a real recovery, restore into an empty data "
-            "directory without --rehearsal",
-        )
+        raise build_rehearsal_error()
+
+
+def build_rehearsal_error() -> RecoveryError:
+    """Return the refusal of a rehearsal to change a destination."""
+    return RecoveryError(
+        "this cluster is a rehearsal: it never writes to a destination or sends alerts",
+        hint="run this on the real cluster; for a real recovery, restore into an empty data "
+        "directory without --rehearsal",
+    )
 
 
 def may_change_destinations(replicator: Replicator) -> bool:

@@ -47,7 +47,7 @@ def require_declaration(runtime: Runtime, data_dir: DataDirectory) -> None:
 
 
 def _has_run_as_confirmed(runtime: Runtime) -> bool:
-    """Check for an earlier standalone run, without backups or with a release up to 0.12.0.
+    """Check for an earlier standalone run with a release up to 0.12.0.
 
     A short run leaves no other trace than the log entry of its election.
     """
@@ -77,6 +77,7 @@ def record_declaration(path: Path) -> bool:
             receipt["is_attended"] = True
         receipt["others_destroyed"] = True
         data_dir.clear_marker("contested")  # Otherwise the start would erase the declaration.
+        data_dir.clear_marker("locks")  # Otherwise it would count as checked.
         write_json(path / RECEIPT_FILE, receipt)
         chown_to_match_owner(path, path)
     return True

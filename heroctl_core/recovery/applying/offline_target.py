@@ -32,7 +32,7 @@ from ...raft.datadir.header import RESTORED_INDEX, Header
 from ...raft.datadir.identity import Identity, read_json, write_json
 from ...raft.datadir.stored_state import StoredState, read_state_until_failure
 from ...raft.dumps.writer import write_dump
-from ...raft.generations.markers import is_confirmed
+from ...raft.generations.markers import has_run_without_declaration, is_confirmed
 from ...raft.interface import Generation
 from ...raft.log.entry_log import RaftLog
 from ...raft.members.membership import Configuration, MemberSpec
@@ -395,9 +395,8 @@ def _find_voters_to_fence(
     the voters from before that earlier restore. They may still come back, even though this node is
     the only member of the current generation.
     """
-    # A standalone node may have counted as confirmed, which only its pause of locks has recorded.
     is_standalone = not any(spec.address for spec in members.members.values())
-    if not (is_confirmed(data_dir) or (is_standalone and data_dir.read_marker("locks"))):
+    if not (is_confirmed(data_dir) or (is_standalone and has_run_without_declaration(data_dir))):
         return header.parent, header.known_term, header.known_index
     voters = Configuration({m: s for m, s in members.members.items() if s.voter})
     if state is None:

@@ -20,7 +20,9 @@ from heroctl_core import (
     restore,
 )
 from heroctl_core.node.restores import confirmation
+from heroctl_core.raft.datadir.checks import RECEIPT_FILE, read_receipt
 from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.raft.datadir.identity import write_json
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
 from tests.harness.worker_nodes import stop_node
@@ -95,7 +97,8 @@ def test_connect_refuses_until_the_printed_command_has_run(request: pytest.Fixtu
     with pytest.raises(RecoveryError, match="was restored") as refusal:
         connect(data_dir="copy", **SERVICE)
     follow(refusal.value.hint)
-    with connect(data_dir="copy", **SERVICE) as client:
+    # For a moment, `connect` repeats the error instead of starting the node again.
+    with wait(lambda: connect(data_dir="copy", **SERVICE)) as client:
         wait(lambda: client.get("/v1/status").body["fencing"] == "serving")
 
 
@@ -124,8 +127,58 @@ def test_service_that_restores_its_own_directory_keeps_backing_up(is_online: boo
     check_is_backed_up("production")
 
 
+@pytest.mark.parametrize("is_restored_again", [False, True])
+def test_copy_that_has_run_without_backups_still_needs_the_declaration(
+    is_restored_again: bool,
+) -> None:
+    recover("trial")
+    ControlPlane.open(data_dir="trial", **KEY).close()
+    directory = DataDirectory.open_existing(Path("trial"))
+    directory.write_marker("locks", {"remaining_s": 0.0, "confirmed_ms": 0})  # A longer run does.
+    directory.close()
+    if is_restored_again:
+        restore("saved.tar.gz", data_dir="trial", confirm_cluster="heroctl", **KEY)
+    stored = list_stored()
+    with pytest.raises(RecoveryError, match="was restored") as refusal:
+        ControlPlane.open(data_dir="trial", **SERVICE)
+    assert list_stored() == stored
+    follow(refusal.value.hint)
+    check_is_backed_up("trial")
+
+
+def test_first_printed_step_declares_the_old_node_destroyed() -> None:
+    source = ("recover", Path("far").resolve(), "--key-file", "cluster.key", "--data-dir", "new")
+    (command,) = re.findall(r"next:\n.*?: heroctl (.*)", heroctl(*source, *CONFIRM))
+    heroctl(*command.replace("DIR", "new").split())
+    check_is_backed_up("new")
+
+
+def test_restore_of_a_file_reads_revocations_at_the_destination_of_the_kit() -> None:
+    with ControlPlane.open(data_dir="production", **SERVICE) as node:
+        node.acl.policies.put("jobs", [{"resource": "job", "name": "*", "actions": ["read"]}])
+        for name in ("intruder", "ci"):
+            node.acl.tokens.put(name, ["jobs"])
+        node.snapshot.save("tokens.tar.gz")
+        node.acl.tokens.delete("intruder")
+        node.backups.run()
+    assert not run_command("key", "kit", "kit", env={"HEROCTL_DATA_DIR": "production"}).returncode
+    heroctl(
+        "snapshot", "restore", "tokens.tar.gz", "--data-dir", "new", "--key-file", "kit", *CONFIRM
+    )
+    with ControlPlane.open(data_dir="new", **KEY) as node:
+        assert [token.name for token in node.acl.tokens.list()] == ["ci"]
+
+
+def recover_as_previous_release(data_dir: str) -> None:
+    """Release 0.12.0 recorded `others_destroyed` only if it was true."""
+    recover(data_dir)
+    receipt = read_receipt(Path(data_dir))
+    del receipt["others_destroyed"]
+    write_json(Path(data_dir, RECEIPT_FILE), receipt)
+
+
 def test_node_that_has_already_run_stays_confirmed_across_a_restore() -> None:
-    recover("old")
+    recover_as_previous_release("old")
     ControlPlane.open(data_dir="old", **KEY).close()
     ControlPlane.open(data_dir="old", **SERVICE).close()
     restore("saved.tar.gz", data_dir="old", confirm_cluster="heroctl", **KEY)
@@ -134,7 +187,7 @@ def test_node_that_has_already_run_stays_confirmed_across_a_restore() -> None:
 
 def test_node_whose_pause_of_locks_has_begun_stays_confirmed_across_a_restore() -> None:
     """Release 0.12.0 has recorded the confirmation of a standalone node only in that way."""
-    recover("old")
+    recover_as_previous_release("old")
     directory = DataDirectory.open_existing(Path("old"))
     directory.write_marker("locks", {"remaining_s": 0.0, "confirmed_ms": 0})
     directory.close()

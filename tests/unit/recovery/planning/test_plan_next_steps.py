@@ -72,7 +72,8 @@ def test_embedded_node_is_started_by_its_service() -> None:
 
 def test_empty_embedded_node_without_peers_may_be_standalone() -> None:
     steps = plan(present=NEW_DISK, options=RestoreOptions(in_service=True)).next_steps
-    assert steps[-2].startswith("only if the cluster has other nodes, on each of them: start")
+    assert steps[0].endswith("heroctl cluster resume --others-destroyed --data-dir DIR")
+    assert steps[-1].startswith("only if the cluster has other nodes, on each of them: start")
 
 
 def test_running_peers_are_not_to_be_started() -> None:
@@ -146,5 +147,5 @@ def test_only_the_first_copy_under_a_new_name_needs_no_declaration() -> None:
         again = make_plan(
             ARCHIVE, staging, (), RestoreOptions(), restore_id="b", now_ms=0, stored=stored
         )
-        assert "others_destroyed" not in again.receipt()
-    assert "others_destroyed" not in plan(present=NEW_DISK).receipt()
+        assert again.receipt()["others_destroyed"] is False
+    assert plan(present=NEW_DISK).receipt()["others_destroyed"] is False

@@ -127,6 +127,7 @@ def test_receipt_names_archive_generation_and_time() -> None:
         "forced": True,
         "former": "1-first",
         "generation": 2,
+        "others_destroyed": False,
         "paused": False,
         "restore_id": "mine",
         "restored_at": "2026-05-28T20:26:40Z",
