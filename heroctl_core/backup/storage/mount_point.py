@@ -44,6 +44,8 @@ def check_mounted(backups: Backups, name: str, path: Path) -> None:
         return
     # Only the first attempt counts, because the disk may have been unmounted before a retry.
     is_new = copies[0].state is CopyState.PENDING and copies[0].error is None
-    if is_new and any(run._is_by_operator for run in backups.runs() if run.name == archives[0].run):
+    runs = (run for run in backups.runs() if run.name == archives[0].run)
+    # Only `backup run` counts. The record of `snapshot save --upload` names no keys.
+    if is_new and any(run._is_by_operator and run.key_ids for run in runs):
         return
     raise StorageUnavailable(f"{name}: {EMPTY_DIRECTORY}", hint=MOUNT_HINT)._with_fault("unmounted")

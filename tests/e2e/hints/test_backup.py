@@ -187,6 +187,8 @@ def unmount(path: Path) -> Callable[[], object]:
 def test_empty_mount_point(site: OperatedSite, node: SiteMachine) -> None:
     with node.operate({"mount its disk": unmount(site.store)}) as operator:
         node.write("second", flush=False)
+        assert node.run("snapshot", "save", "saved.tar.gz", "--upload").returncode == 10
+        assert not any(site.store.iterdir())
         operator.resolve_refusal("some changes are not stored", "backup", "flush")
 
 
