@@ -51,7 +51,8 @@ _RESTORE_QUERY: Final = {
     "plan": Query("the restore_id from a dry run on this node; only that plan is executed"),
 }
 _NOT_OURS: Final = Query("comma-separated Raft addresses that no longer belong to this cluster")
-_FORCED_QUERY: Final = {**_RESTORE_QUERY, "not_ours": _NOT_OURS}
+_NEWEST: Final = flag("the archive is the latest backup, so refuse if a member has later writes")
+_FORCED_QUERY: Final = {**_RESTORE_QUERY, "not_ours": _NOT_OURS, "newest": _NEWEST}
 _EPOCH: Final = "the epoch from a dry run; the restore is refused if another one has happened since"
 _ONLINE_QUERY: Final = {**_RESTORE_QUERY, "present_epoch": integer(_EPOCH, 2**53)}
 _STORED_QUERY: Final = {k: query for k, query in _ONLINE_QUERY.items() if k != "archive_name"}

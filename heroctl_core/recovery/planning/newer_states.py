@@ -1,8 +1,8 @@
 """Find the members and backups that have a later state than the archive of a restore.
 
-A snapshot without a quorum is saved to keep the latest writes, so a forced bootstrap refuses it if
-later ones are within reach. Any other snapshot is a choice to go back, and the plan only names what
-it leaves behind. This module performs no I/O.
+A forced bootstrap from `--latest`, or from a snapshot without a quorum, is meant to keep the latest
+writes, so it is refused if later ones are within reach. Any other state is a choice to go back, and
+the plan only names what it leaves behind. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -16,7 +16,16 @@ from ...raft.generations.messages import KEEP_SURVIVOR_COMMANDS
 from ...raft.network.handshake import Lineage, extends_lineage
 from ...snapshot.manifest import ManifestHeader
 from ...values.timeline_ids import get_generation, list_ancestry, shorten_id
-from ..facts import ProbedPeer, RestoreOptions, RestoreRefusal, StoredEnds, TargetFacts, TimelineEnd
+from ..facts import (
+    METRICS,
+    Loss,
+    ProbedPeer,
+    RestoreOptions,
+    RestoreRefusal,
+    StoredEnds,
+    TargetFacts,
+    TimelineEnd,
+)
 
 _TO_DISCARD: Final = (
     "or, to discard those writes, stop all nodes and restore without --force-bootstrap"
@@ -29,23 +38,28 @@ def refuse_outdated_survivor(
     peers: Sequence[ProbedPeer],
     newer_backup: TimelineEnd | None,
     options: RestoreOptions,
+    losses: Sequence[Loss],
 ) -> tuple[RestoreRefusal, ...]:
-    """Refuse a forced bootstrap from a snapshot without a quorum, if a later state is known."""
+    """Refuse a forced bootstrap that is meant to keep the latest writes, but would not."""
     is_emergency_snapshot = head.stale and head.made_of is None and not options.undo
-    if not (options.force_bootstrap and is_emergency_snapshot):
+    if not (options.force_bootstrap and (is_emergency_snapshot or options.newest)):
         return ()
     saved = _rank_log(head, head.lineage, (head.raft_term, head.raft_index))
     own = _rank_log(head, present.lineage, present._log_end)
     best = max(peers, key=lambda peer: _rank_log(head, peer.lineage, peer._log_end), default=None)
     other = () if best is None else _rank_log(head, best.lineage, best._log_end)
+    is_own_ahead = own > saved
+    if options.newest:  # `saved` is only the position of the snapshot before the change segments.
+        is_own_ahead &= present.revision > head.revision and present.time_ms >= head.time_ms
+        is_own_ahead &= any(loss.kind != METRICS for loss in losses)
     # No member can save a state beyond a log entry that cannot be applied.
     if best is not None and other > max(saved, own) and present.unapplied is None:
         message = f"{best.name} ({best.address}) may have writes that this snapshot is missing"
         hint = f"on {best.name}, run: {_format_survivor_commands(other)}"
-    elif own > saved:
+    elif is_own_ahead:
         message = "this node may have writes that this snapshot is missing"
         hint = f"keep them: {_format_survivor_commands(own)}"
-    elif newer_backup is not None:
+    elif newer_backup is not None and not options.newest:
         message = _describe_end(newer_backup)
         latest = "heroctl snapshot restore --latest --force-bootstrap"
         command = options._recover_commands.get(newer_backup.destination, latest)

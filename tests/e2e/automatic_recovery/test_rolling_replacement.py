@@ -53,12 +53,12 @@ class Deployment:
         )
         return self._stack.enter_context(node)
 
-    def run(self, disk: str, command: str) -> None:
+    def run(self, disk: str, command: str, code: int = 0) -> None:
         """Run a command on the machine that has this disk."""
         with pytest.MonkeyPatch.context() as patch:
             patch.chdir(self._directory)
             patch.setenv("HEROCTL_DATA_DIR", str(self._directory / disk))
-            assert main.run([*command.split(), *(YES if "restore" in command else ())]) == 0
+            assert main.run([*command.split(), *(YES if "restore" in command else ())]) == code
 
 
 @pytest.fixture
@@ -127,10 +127,10 @@ def test_hold_and_restore_plan_name_the_survivor_and_commands_that_keep_its_writ
     save, restore, resume = re.findall(r"heroctl ([^,;]+)", hold)
     deployment.open("stopped", 2).close()
     for disk in ("new-1", "stopped-2"):
-        deployment.run(disk, "snapshot restore --latest --force-bootstrap --dry-run")
+        deployment.run(disk, "snapshot restore --latest --force-bootstrap", code=9)
         plan = " ".join("".join(capsys.readouterr()).split())
-        assert f"newer writes, which this restore discards: {deployment.addresses[0]}" in plan
-        assert f"heroctl {save}, then heroctl {restore}" in plan
+        assert f"({deployment.addresses[0]}) may have writes" in plan
+        assert re.search("heroctl snapshot save emergency.*--force-bootstrap", plan)
     for command in (save, restore, resume):
         deployment.run("old-0", command)
     assert "newer writes" not in "".join(capsys.readouterr())

@@ -81,6 +81,16 @@ def test_emergency_snapshot_of_an_earlier_outage(site, node):
         operator.resolve_refusal("this node may have writes", *FORCE)
 
 
+def test_latest_backup_that_is_behind_the_survivor(site, node):
+    node.share_backups(continuous={"every_s": 3600})
+    (survivor,) = add_members(site, node, 1)
+    node.write("second", flush=False)
+    node.kill()
+    wait_until_read_only(survivor)
+    with survivor.operate() as operator:
+        operator.resolve_refusal("this node may have writes", *FORCE[:2], "--latest", FORCE[-1])
+
+
 def test_outdated_snapshot_can_be_restored_on_purpose(site, node):
     node.stop()
     node.must(*SAVE)

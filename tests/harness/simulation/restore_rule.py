@@ -4,7 +4,8 @@ Each violation starts with the property that it breaks:
 
 - "lost write": without a permission to lose data, the state has every acknowledged write up to the
   requested point. The permissions are `--allow-older`, `--timeline` and naming a regular snapshot.
-  `--latest` requests the end of the backups. Any other point includes the node's own disk.
+  `--latest` requests the end of the backups, unless it is forced. Any other point includes the
+  node's own disk.
 - "revived token": without `--revive-tokens`, a secret stays revoked if the node's disk or a
   reachable destination has its revocation.
 - "needless revocation": a secret that nobody has revoked works, if the restored state has it.
@@ -115,7 +116,7 @@ class RestoreRule:
         self._check_tokens(command, before, after)
 
     def _check_writes(self, command: str, before: View | None, after: View) -> None:
-        is_latest = not re.search(r"--at|--before|\.tar\.gz", command)
+        is_latest = not re.search(r"--at|--before|--force-bootstrap|\.tar\.gz", command)
         on_disk = set() if before is None or is_latest else dict(before.items("jobs")).keys()
         expected = {*self.stored, *on_disk} - self._given_up
         if at := re.search(r"--at (\S+)", command):

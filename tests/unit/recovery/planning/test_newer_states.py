@@ -6,8 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from heroctl_core.recovery.facts import RestoreOptions, StoredEnds, TimelineEnd
+from heroctl_core.recovery.facts import Loss, RestoreOptions, StoredEnds, TimelineEnd
 from heroctl_core.recovery.planning.plan import make_plan
+from heroctl_core.snapshot.manifest import MadeOf
 from heroctl_core.values.timeline_ids import format_timeline_id
 from tests.harness.backups.restore_plans import ARCHIVE, HEAD, NOW, PRESENT, UP, get_refusal
 
@@ -18,9 +19,18 @@ FORCED = RestoreOptions(force_bootstrap=True)
 TIMELINE = format_timeline_id(HEAD.cluster_id, *HEAD.lineage[-1])
 
 
-def plan(archive=EMERGENCY, present=SURVIVOR, peers=(), ends=(), options=FORCED):
+def plan(archive=EMERGENCY, present=SURVIVOR, peers=(), ends=(), options=FORCED, losses=()):
     stored = StoredEnds(tuple(ends))
-    return make_plan(archive, present, peers, options, restore_id="mine", now_ms=NOW, stored=stored)
+    return make_plan(
+        archive,
+        present,
+        peers,
+        options,
+        restore_id="mine",
+        now_ms=NOW,
+        stored=stored,
+        losses=losses,
+    )
 
 
 def peer(log_end, name="node-2", **changes):
@@ -82,6 +92,22 @@ def test_members_with_an_entry_that_cannot_be_applied_do_not_refer_to_each_other
 def test_backup_that_is_ahead_is_offered(revision, later_ms, is_refused):
     refusals = plan(ends=[end(revision, HEAD.time_ms + later_ms)]).refusals
     assert ["--latest --force-bootstrap" in each.hint for each in refusals] == [True] * is_refused
+
+
+@pytest.mark.parametrize(
+    ("revision", "later_ms", "is_refused"),
+    [(101, 5, True), (100, 0, False), (99, -5, False), (103, -5, False)],
+    ids=["ahead", "equal", "behind", "longer log of a former leader"],
+)
+def test_latest_backup_is_refused_if_this_node_is_ahead(revision, later_ms, is_refused):
+    latest = replace(ARCHIVE, header=replace(HEAD, made_of=MadeOf(0, 2, 0)))
+    present = replace(
+        PRESENT, _log_end=(3, 130), revision=revision, time_ms=HEAD.time_ms + later_ms
+    )
+    options = replace(FORCED, newest=True)
+    for kind in ("jobs", "metrics"):
+        refusals = plan(latest, present, options=options, losses=(Loss(kind, 1, 0, 0),)).refusals
+        assert bool(refusals) == (is_refused and kind == "jobs")
 
 
 @pytest.mark.parametrize(("archive", "options"), [(ARCHIVE, FORCED), (EMERGENCY, RestoreOptions())])
