@@ -489,7 +489,7 @@ def test_time_after_a_restore_that_has_stored_nothing_is_refused(site: Repositor
     site.run(epoch=2, restored_ms=restored_ms)
     with pytest.raises(RecoveryError, match="stored changes end") as refused:
         site.recover(at_ms=restored_ms - 1)  # The restore has discarded any pending changes.
-    assert refused.value.hint.startswith("accept the loss with --allow-older")
+    assert "safety copy; or accept the loss with --allow-older" in refused.value.hint
     assert site.recover(at_ms=restored_ms - 1, allow_older=True) == {"a"}
     with pytest.raises(RecoveryError, match="are not stored"):
         site.recover(at_ms=restored_ms)
