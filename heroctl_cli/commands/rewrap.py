@@ -133,12 +133,11 @@ def _rekey_archives_at_destinations(
 def _refuse_unless_confirmed(machine: local.LocalMachine) -> None:
     """Raise RecoveryError if the local node may be a copy of the cluster that owns the backups."""
     from heroctl_core.backup.runs.rehearsal import build_rehearsal_error, build_unconfirmed_error
-    from heroctl_core.node.restores.declaration import is_stopped_node_confirmed
-    from heroctl_core.raft.datadir.checks import read_receipt
+    from heroctl_core.node.restores.declaration import is_rehearsal, is_stopped_node_confirmed
 
     if not os.access(machine.data_dir / "CURRENT", os.F_OK):
         return
-    if read_receipt(machine.data_dir).get("rehearsal"):
+    if is_rehearsal(machine.data_dir):
         raise build_rehearsal_error()
     try:
         is_confirmed = is_stopped_node_confirmed(machine.data_dir)

@@ -83,6 +83,11 @@ def record_declaration(path: Path) -> bool:
     return True
 
 
+def is_rehearsal(path: Path) -> bool:
+    """Check whether a data directory was restored as a rehearsal. Its node may be running."""
+    return read_receipt(path).get("rehearsal", False)
+
+
 def is_stopped_node_confirmed(path: Path) -> bool:
     """Check that a stopped member has no unconfirmed restore. Raise Busy if it is running."""
     with closing(DataDirectory.open_existing(path)) as data_dir:
