@@ -18,7 +18,7 @@ pytestmark = [
 ]
 
 AGREEMENT_SEEDS = (0, 105, 125, 145, 237)
-ONCE_FAILED = (36, 246, 578, 1226, 1878)
+ONCE_FAILED = (36, 246, 578, 1226, 1878, 129199)
 # After a change to the model, find new seeds with: scripts/simulate --seeds 300 --without RULE
 CAUGHT_BY = {
     "backup-collision": (13, "silent loss"),

@@ -143,6 +143,8 @@ class RestoreRule:
                 if digest not in valid and after.get("jobs", secret.witness) is not None:
                     self._site.fail(f"needless revocation: {secret.name} in heroctl {command}")
                 self._stats["checks of unrevoked tokens"] += 1
+            elif before is None and not secret.buckets:
+                del self._secrets[digest]  # The revocation was lost with the only disk that had it.
             elif digest not in valid:
                 self._stats["checks of revoked tokens"] += 1
             elif "--revive-tokens" in command or not self._is_visible(digest, before):
