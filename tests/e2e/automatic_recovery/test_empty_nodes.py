@@ -262,7 +262,10 @@ def test_turning_recover_on_keeps_a_restored_standalone_node_confirmed(
     archive = site.directory / "saved.tar.gz"
     with site.open("old", backup=None, recover=False) as old:
         old.snapshot.save(archive)
-    restore(archive, data_dir=site.directory / "new", key_file=site.key, confirm_cluster="heroctl")
+    new = site.directory / "new"
+    restore(
+        archive, data_dir=new, key_file=site.key, confirm_cluster="heroctl", others_destroyed=True
+    )
     site.open("new", backup=None, recover=False).close()
     assert site.open("new").status().raft.fencing == "serving"
 
