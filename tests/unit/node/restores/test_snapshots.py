@@ -127,10 +127,10 @@ def test_closed_directory_is_restored_and_open_one_is_busy(
         with pytest.raises(RecoveryError, match="this is cluster heroctl"):
             restore(archive, data_dir=data_dir, key_file=key_file, confirm_cluster="staging")
         report = restore(archive, data_dir=data_dir, key_file=key_file, confirm_cluster="heroctl")
-        assert (
-            report.plan.next_steps[0]
-            == "on this machine, first: start the service that embeds the node"
-        )
+        steps = list(report.plan.next_steps)
+        if data_dir != folder:
+            assert "--others-destroyed --data-dir" in steps.pop(0)
+        assert steps[0] == "on this machine, first: start the service that embeds the node"
         with ControlPlane.open(data_dir=data_dir, key_file=key_file) as again:
             assert jobs(again) == ["kept"]
             again.secrets.put("db-password", b"fake")
