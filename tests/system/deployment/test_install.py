@@ -141,7 +141,9 @@ def _check_init_and_recover(machine: Machine) -> None:
     machine.must("heroctl key kit /root/kit.txt")
     for command in (
         "heroctl init --cluster prod",
-        "heroctl recover /root/backups --key-file /root/kit.txt --yes --confirm-cluster heroctl",
+        # The kit names the directory's former path, which cannot be read.
+        "heroctl recover /root/backups --key-file /root/kit.txt --yes --confirm-cluster heroctl "
+        "--allow-older",
     ):
         machine.must("systemctl stop heroctl-server; rm -r /var/lib/heroctl/* /etc/heroctl/*")
         machine.must("systemctl reset-failed; cp /source/examples/deploy/server.yaml /etc/heroctl")
