@@ -139,12 +139,9 @@ def _check_init_and_recover(machine: Machine) -> None:
     """Check that the service starts from what root sets up on a fresh installation."""
     machine.must("systemctl stop heroctl-server; mv /var/lib/heroctl/far /root/backups")
     machine.must("heroctl key kit /root/kit.txt")
-    for command in (
-        "heroctl init --cluster prod",
-        # The kit names the directory's former path, which cannot be read.
-        "heroctl recover /root/backups --key-file /root/kit.txt --yes --confirm-cluster heroctl "
-        "--allow-older",
-    ):
+    # The kit names the directory's former path, which cannot be read.
+    recover = "heroctl recover /root/backups --key-file /root/kit.txt --allow-older"
+    for command in ("heroctl init --cluster prod", f"{recover} --yes --confirm-cluster heroctl"):
         machine.must("systemctl stop heroctl-server; rm -r /var/lib/heroctl/* /etc/heroctl/*")
         machine.must("systemctl reset-failed; cp /source/examples/deploy/server.yaml /etc/heroctl")
         machine.must(f"{command} --address 127.0.0.1 --start")
