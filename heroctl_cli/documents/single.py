@@ -32,7 +32,7 @@ _NEGATIVE_NUMBER: Final = re.compile(r"-[0-9][0-9.eE+-]*")
 _JSON_LITERALS: Final = {
     **dict.fromkeys(("true", "yes", "on"), "true"),
     **dict.fromkeys(("false", "no", "off"), "false"),
-    **dict.fromkeys(("null", "none"), "null"),
+    "null": "null",
 }
 _MAX_QUOTED_LENGTH: Final = 200
 _JSON_WRAPPING: Final = re.compile(
@@ -142,8 +142,11 @@ def _parse_setting_value(text: str) -> Any:
             raise UsageError(
                 "VALUE looks like @FILE, but that syntax is not supported", hint=hint
             ) from error
-        if json_literal := _JSON_LITERALS.get(text.lower()):
-            output.warn(f"{text} is stored as text; in JSON it is {json_literal}")
+        # Python's None is null, but `none` is ordinary text, such as a compression method.
+        word = text.strip()
+        if json_literal := _JSON_LITERALS.get("null" if word == "None" else word.lower()):
+            hint = f"write {json_literal}, or store it as {as_text}"
+            raise UsageError(f"VALUE {word} is ambiguous", hint=hint) from error
         if text.lstrip()[:1] not in ("{", "[", '"'):
             return text
         hint = f"use single quotes so that the shell leaves it unchanged; or store it as {as_text}"

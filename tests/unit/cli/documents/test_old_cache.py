@@ -72,7 +72,7 @@ def test_removed_file_is_pruned(cli: Any, write: Any) -> None:
     ("text", "message"),
     [
         (f"{WEB}---\n{DB}unknown: 1\n", "shop.yaml:5: job db: unknown field"),
-        ("kind: job\nname: web\nspec:\n  color: #fff\n", "# begins a comment"),
+        ("kind: job\nname: web\nspec:\n  tag: 1e-3\n", "reads this number as text"),
     ],
 )
 def test_errors_and_warnings_are_repeated(cli: Any, write: Any, text: str, message: str) -> None:

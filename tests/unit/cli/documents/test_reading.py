@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from pathlib import Path
 from typing import Any
 
@@ -78,25 +80,30 @@ def test_yaml_that_would_silently_become_null_or_text_is_refused(
     assert served.node.settings.list() == []
 
 
-@pytest.mark.parametrize(
-    ("line", "value", "warning"),
-    [
-        ("tag: 1e-3", {"tag": "1e-3"}, "value.tag: YAML reads this number as text"),
-        ("color: #fff", {"color": None}, "stdin:3:3: value.color: # begins a comment"),
-    ],
-)
-def test_ambiguous_yaml_that_older_releases_accept_is_stored_with_a_warning(
-    served: ServedNode, cli: Any, line: str, value: object, warning: str
+def test_number_with_an_exponent_is_stored_as_text_with_a_warning(
+    served: ServedNode, cli: Any
 ) -> None:
-    done = cli("setting", "put", "-f", "-", stdin=f"name: a\nvalue:\n  {line}")
-    assert done.code == 0 and done.err.count(warning) == 1, done.err
-    assert served.node.settings.get("a").value == value
+    done = cli("setting", "put", "-f", "-", stdin="name: a\nvalue:\n  tag: 1e-3")
+    assert done.code == 0 and done.err.count("value.tag: YAML reads this number as text") == 1
+    assert served.node.settings.get("a").value == {"tag": "1e-3"}
+
+
+@pytest.mark.parametrize("line", ["color: %s", "'color' :\t%s", "- %s", "{color: %s\n  }"])
+def test_value_that_begins_with_a_hash_is_refused(served: ServedNode, cli: Any, line: str) -> None:
+    text = f"name: a\nvalue:\n  {line}"
+    done = cli("setting", "put", "-f", "-", stdin=text % "#fff")
+    assert done.code == 2 and "stdin:3:" in done.err and "quote it, or write null" in done.err
+    assert "fff" not in done.err and served.node.settings.list() == []
+    for spelling, value in (('"#fff"', "#fff"), ("null #fff", None)):
+        assert cli("setting", "put", "-f", "-", stdin=text % spelling).code == 0
+        assert served.node.settings.get("a").value in ({"color": value}, [value])
 
 
 def test_valid_yaml_is_stored(served: ServedNode, cli: Any) -> None:
     values = {
         "{größe: , 'b' : , c: null}": {"größe": None, "b": None, "c": None},
         "\n  a: # unset\n  b: #note\n    c: 1": {"a": None, "b": {"c": 1}},
+        "#note\n  - #note\n    a: '' #note\n  - ## note": [{"a": ""}, None],
         "[1234e56, '1e3', 1.5e+20]": ["1234e56", "1e3", 1.5e20],
         "\n  --min=1\n  --max=2": "--min=1 --max=2",
         "min=1\n  max=2": "min=1 max=2",
@@ -108,17 +115,30 @@ def test_valid_yaml_is_stored(served: ServedNode, cli: Any) -> None:
         assert served.node.settings.get("a").value == value
 
 
-def test_python_constant_is_stored_as_text_with_a_warning(served: ServedNode, cli: Any) -> None:
-    done = cli("setting", "put", "a", "False")
-    assert "False is stored as text; in JSON it is false" in done.err
-    assert served.node.settings.get("a").value == "False"
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        *((text, False) for text in ("False", "off", "NO", "False ")),
+        *((text, True) for text in ("TRUE", "on", "yes")),
+        *((text, None) for text in ("None", "NULL")),
+    ],
+)
+def test_other_spelling_of_a_json_literal_is_refused(
+    served: ServedNode, cli: Any, text: str, value: object
+) -> None:
+    done = cli("setting", "put", "a", text)
+    assert done.code == 2 and served.node.settings.list() == []
+    [readings] = re.findall(r"write (.*), or store it as text: (.*)", done.err)
+    for argument, expected in zip(readings, (value, text), strict=True):
+        assert cli("setting", "put", "a", *shlex.split(argument)).code == 0
+        assert served.node.settings.get("a").value == expected
 
 
 def test_flag_and_the_text_no_can_be_told_apart(served: ServedNode, cli: Any) -> None:
-    assert cli("setting", "put", "a", "false").err == ""
-    assert "no is stored as text; in JSON it is false" in cli("setting", "put", "b", "no").err
+    for name, value in (("a", "false"), ("b", '"no"'), ("c", "none")):
+        assert cli("setting", "put", name, value).err == ""
     rows = cli("setting", "list").out.splitlines()[1:]
-    assert [row.split()[1] for row in rows] == ["false", "no"]
+    assert [row.split()[1] for row in rows] == ["false", "no", "none"]
 
 
 def test_key_is_not_written_to_a_file_named_dash(
