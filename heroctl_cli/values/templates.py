@@ -6,6 +6,7 @@ are only ever passed in as data.
 
 from __future__ import annotations
 
+import json
 import traceback
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
@@ -62,10 +63,11 @@ class ValueTemplate:
         self._sensitive_texts: set[str] = set()
         environment = ImmutableSandboxedEnvironment(
             undefined=jinja2.StrictUndefined,
-            finalize=_check_printable,
+            finalize=_format_printed_value,
             keep_trailing_newline=True,
             newline_sequence="\r\n" if "\r\n" in text else "\n",
         )
+        environment.filters["tojson"] = _format_json  # Jinja2's own filter escapes for HTML.
         try:
             self._template = environment.from_string(text)
         except jinja2.TemplateSyntaxError as error:
@@ -179,8 +181,15 @@ def _find_matched(selectors: set[Selector], values: Sequence[StoredValue]) -> se
     return names | {each for each in prefixes if any(each.matches(v.kind, v.name) for v in values)}
 
 
-def _check_printable(value: object) -> object:
-    """Refuse to print a function, which is what `value.items` is even if `value` has that key."""
+def _format_json(value: object, indent: int | None = None) -> str:
+    return json.dumps(value, ensure_ascii=False, indent=indent, sort_keys=True)
+
+
+def _format_printed_value(value: object) -> object:
+    """Format booleans, null, lists and maps as JSON, exactly as `exec` passes them."""
+    if value is None or isinstance(value, bool | list | tuple | dict):
+        return json.dumps(value, ensure_ascii=False)
+    # `value.items` is a function even if `value` has that key.
     if callable(value) and not isinstance(value, jinja2.Undefined | _Placeholder):
         raise ConfigError("this prints a function: call it, or write ['KEY'] to read a key")
     return value

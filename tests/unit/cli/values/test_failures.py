@@ -162,10 +162,10 @@ def render(text: str, settings: dict[str, object]) -> tuple[str, int]:
 @pytest.mark.parametrize(
     ("use", "result"),
     [
-        ("", "{'port': 1}"),
+        ("", '{"port": 1}'),
         (".port + 1", "2"),
         (" | tojson", '{"port": 1}'),
-        (".get('port') > 0", "True"),
+        (".get('port') > 0", "true"),
         (".port | round", "1"),
         (".port % 2", "1"),
         (".port | filesizeformat", "1 Byte"),
@@ -176,6 +176,26 @@ def test_number_of_reads_does_not_grow_with_the_names(use: str, result: str) -> 
     text = "{% for name in setting('names') %}{{ setting(name)" + use + " }}{% endfor %}"
     settings = {"names": names} | {name: {"port": 1} for name in names}
     assert render(text, settings) == (result * 50, 2)
+
+
+@pytest.mark.parametrize(
+    ("value", "expression", "text"),
+    [
+        (False, "a", "false"),
+        (None, "a", "null"),
+        ("True", "a", "True"),
+        (["C:\\ü", None], "a", '["C:\\\\ü", null]'),
+        ({"b": True, "a": 1.5}, "a", '{"b": true, "a": 1.5}'),
+        ({"b": True}, "a.items() | first", '["b", true]'),
+        ([False, None], "a | string", "[False, None]"),
+        ("<ü>&'\"", "a | tojson", '"<ü>&\'\\""'),
+        ("a", "a | tojson + '&'", '"a"&'),
+        ({"b": 1, "a": 2}, "a | tojson(indent=1)", '{\n "a": 2,\n "b": 1\n}'),
+    ],
+)
+def test_template_prints_json(value: Any, expression: str, text: str) -> None:
+    template = "{% set a = setting('a') %}{{ " + expression + " }}"
+    assert render(template, {"a": value})[0] == text
 
 
 def test_forbidden_name_fails_only_if_the_template_needs_it() -> None:
