@@ -34,6 +34,8 @@ from heroctl_core.errors import NodeFault, NotApplied, OutcomeUnknown, PartialCo
 from heroctl_core.locks import stop_timeout
 from heroctl_core.node import runner
 from heroctl_core.node.restores import confirmation
+from heroctl_core.raft.consensus import core_callbacks
+from heroctl_core.raft.interface import Mode
 from heroctl_core.recovery.automatic.sign_of_life import open_sign
 from tests.harness.clock import AdjustableClock
 from tests.harness.polling import DEADLINE_S, wait
@@ -470,3 +472,17 @@ def test_first_run_with_a_new_destination_stores_its_writes(tmp_path):
         ) as cp:
             cp.settings.put(name, True)
         assert any((tmp_path / name).glob("*.tar.gz"))
+
+
+def test_node_that_writes_right_after_its_election_uploads_that_write(tmp_path, monkeypatch):
+    monkeypatch.setattr(core_callbacks, "APPLY_SLICE_S", -1.0)  # Apply one entry per iteration.
+    generate_key_file(tmp_path / "key")
+    (tmp_path / "backups").mkdir()
+    options = {"key_file": tmp_path / "key", "backup": tmp_path / "backups"}
+    [port] = find_free_ports(1)
+    for run in range(3):
+        with ControlPlane.open(
+            data_dir=tmp_path / "state", listen=f"127.0.0.1:{port}", bootstrap=not run, **options
+        ) as cp:
+            cp.settings.put("run", run)
+            assert cp.status().mode is Mode.NORMAL  # Only then does a closing node upload.
