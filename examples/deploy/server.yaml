@@ -55,8 +55,9 @@ cluster:
 ##   heroctl.sock in /run/heroctl if that directory exists and node.data_dir has its default,
 ##   otherwise in node.data_dir.
 #  socket: /run/heroctl/heroctl.sock
-##   If true, /metrics requires a token and shows only the series that the token may see.
-#  metrics_require_token: false
+##   If true, /metrics requires a token and shows only the series that the token may see. If false,
+##   anyone who reaches the API can read the names of jobs, tasks and destinations.
+#  metrics_require_token: true
 
 ## TLS for peers and clients. Set auto, or all three files.
 #tls:

@@ -127,8 +127,9 @@ class Api:
         "has its default, otherwise in `node.data_dir`",
     )
     metrics_require_token: bool = option(
-        False,
-        "If true, `/metrics` requires a token and shows only the series that the token may see.",
+        True,
+        "If true, `/metrics` requires a token and shows only the series that the token may see. "
+        "If false, anyone who reaches the API can read the names of jobs, tasks and destinations.",
     )
 
 

@@ -17,7 +17,7 @@ from .query import PREFIX, SINCE, flag
 from .route import Route, StreamRoute
 from .schemas import Json, Schema
 from .status import STALLED_AFTER_S
-from .wire import ApiCall, ApiReply
+from .wire import ApiReply
 
 _EVENTS: Final = Schema(
     str,
@@ -72,29 +72,26 @@ def get_readyz(node: ApiNode) -> Json:
     return {"status": "ok", "mode": str(node_status.mode)}
 
 
-@operation(
-    "GET /metrics", permission="none", returns=Any, is_public=True, is_scrape=True, is_bound=True
-)
-def get_node_metrics(node: ApiNode) -> ApiReply:
-    """Return the node's own metrics in the Prometheus text format."""
-    return _render_metrics(node, OPERATOR)
+@operation("GET /metrics", permission="any token", returns=Any, is_scrape=True, is_bound=True)
+def get_node_metrics(node: ApiNode, actor: Actor) -> ApiReply:
+    """Return the node's own metrics that the token may see, in the Prometheus text format.
 
-
-def _get_node_metrics_with_token(node: ApiNode, actor: Actor, _: ApiCall) -> ApiReply:
+    With `api.metrics_require_token: false`, every caller gets all of them without a token.
+    """
     if actor.name == ANONYMOUS:
         error = CommandRejected(
-            "denied", "no token was given, and api.metrics_require_token is set"
+            "denied", "no token was given", hint="send one, or set api.metrics_require_token: false"
         )
         error.http_status = 401
         raise error
     return _render_metrics(node, actor)
 
 
-def require_token_for_metrics(route: Route) -> Route:
-    """Return a variant of the `/metrics` route that needs a token; keep other routes as is."""
+def make_metrics_public(route: Route) -> Route:
+    """Return a variant of the `/metrics` route that needs no token; keep other routes as is."""
     if route is not get_node_metrics:
         return route
-    return replace(route, handler=_get_node_metrics_with_token, is_public=False)
+    return replace(route, handler=lambda node, *_: _render_metrics(node, OPERATOR), is_public=True)
 
 
 def _render_metrics(node: ApiNode, actor: Actor) -> ApiReply:

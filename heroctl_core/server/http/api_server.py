@@ -48,7 +48,7 @@ class ApiServer:
         listen: str | None = None,
         socket_path: Path | None = None,
         limit: Limits | None = None,
-        metrics_require_token: bool = False,
+        metrics_require_token: bool = True,
     ) -> None:
         self._node = node
         self._listen = listen

@@ -25,7 +25,7 @@ from ...state.outcome import Outcome
 from .. import wire
 from ..batches import write_batch
 from ..locks import is_waiter_report
-from ..monitoring import require_token_for_metrics
+from ..monitoring import make_metrics_public
 from ..node_interface import ApiNode
 from ..resource_routes import must_search_allocations
 from ..route import HandlerResult, Route, Router, StreamRoute
@@ -99,7 +99,7 @@ class RequestDispatcher:
         *,
         metrics_require_token: bool,
     ) -> None:
-        routes = map(require_token_for_metrics, ROUTES) if metrics_require_token else ROUTES
+        routes = ROUTES if metrics_require_token else map(make_metrics_public, ROUTES)
         self._router = Router(routes)
         self._node = node
         self._loop = loop

@@ -301,7 +301,7 @@ def serve(
     *,
     limit: Limits | None = None,
     extensions: Sequence[Extension] = (),
-    metrics_require_token: bool = False,
+    metrics_require_token: bool = True,
     clock: Clock | None = None,
 ) -> Iterator[ServedNode]:
     """Serve an in-memory node whose spool and socket are in `directory`."""

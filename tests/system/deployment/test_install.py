@@ -14,8 +14,9 @@ from tests.harness.machines.machine import Machine, booted
 
 EXPOSURE = 1.5  # Out of 10. The remaining exposure is the network and a few files in /proc.
 METRICS = (
-    "from urllib.request import urlopen;"
-    "print(urlopen('http://127.0.0.1:7100/metrics').read().decode())"
+    "import sys; from urllib.request import Request, urlopen;"
+    "headers = {'Authorization': 'Bearer ' + sys.stdin.read().strip()};"
+    "print(urlopen(Request('http://127.0.0.1:7100/metrics', headers=headers)).read().decode())"
 )
 
 pytestmark = pytest.mark.system
@@ -85,7 +86,9 @@ def _check_unit_and_metrics(machine: Machine) -> None:
     exposure = machine.must("systemd-analyze security heroctl-server --no-pager").splitlines()[-1]
     score = re.search(r"heroctl-server.service: ([0-9.]+)", exposure)
     assert score is not None and float(score[1]) <= EXPOSURE, exposure
-    machine.must(f'/usr/bin/python3 -c "{METRICS}" | promtool check metrics')
+    scrape = f'heroctl acl bootstrap | /usr/bin/python3 -c "{METRICS}"'
+    assert "heroctl_revision" in machine.must(f"{scrape} | tee /tmp/metrics")
+    machine.must("promtool check metrics < /tmp/metrics")
     assert machine.must("systemctl show --value -p OOMPolicy heroctl-server") == "continue\n"
     limits = machine.must("cat /proc/$(systemctl show --value -p MainPID heroctl-server)/limits")
     assert re.search(r"Max core file size +0 +0 ", limits), "a dump would have the key"

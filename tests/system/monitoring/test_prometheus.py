@@ -185,11 +185,10 @@ def test_rules_are_silent_on_the_real_metrics_of_a_new_cluster(
         capfd.readouterr()
         assert run(["tls", "ca"]) == 0
         context = ssl.create_default_context(cadata=capfd.readouterr().out)
-        series = [
-            each
-            for machine in site.machines
-            for each in _repeat_metrics(_scrape_when_settled(machine, context), machine.name)
-        ]
+        assert run(["apply", "-f", str(DEPLOY / "prometheus-access.yaml")]) == 0
+        (token,) = re.findall(r"heroctl_[0-9a-f]{16}_\S+", capfd.readouterr().out)
+        scraped = {each.name: _scrape_when_settled(each, context, token) for each in site.machines}
+    series = [each for name, text in scraped.items() for each in _repeat_metrics(text, name)]
     _check_firing_rules(tmp_path, series, "2h", [])
 
 
@@ -204,11 +203,13 @@ def test_own_alerts_are_forwarded(tmp_path: Path, name: str, eval_time: str) -> 
     _check_firing_rules(tmp_path, series, eval_time, [{"labels": labels, "value": 1}])
 
 
-def _scrape_when_settled(machine: Machine, context: ssl.SSLContext) -> str:
+def _scrape_when_settled(machine: Machine, context: ssl.SSLContext, token: str) -> str:
     """Return a node's metrics once it knows of the first backup, the join and the key's copy."""
+    headers = {"Authorization": f"Bearer {token}"}
+    request = urllib.request.Request(f"https://{machine.api}/metrics", headers=headers)
 
     def scrape() -> str | None:
-        with urllib.request.urlopen(f"https://{machine.api}/metrics", context=context) as response:
+        with urllib.request.urlopen(request, context=context) as response:
             text: str = response.read().decode()
         has_backup = re.search(rf'^{SUCCESS}{{dest="(?!local@).*}} [1-9]', text, re.MULTILINE)
         is_settled = has_backup and "member_joined" in text and "key_not_copied" not in text

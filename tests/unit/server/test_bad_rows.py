@@ -25,7 +25,6 @@ from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 from heroctl_core.values.tasks import Task
 from tests.harness.in_memory.memory_node import ServedNode
-from tests.harness.raw_http import send_raw
 from tests.harness.samples.old_rows import store
 
 GOOD = unpack(TaskRecord("0 3 * * *", "UTC", 0, 0).to_bytes())
@@ -49,9 +48,7 @@ BAD_VALUES = {
 
 
 def scrape(served: ServedNode) -> str:
-    status, _, body = send_raw(served, "GET", "/metrics")
-    assert status == 200
-    return str(body.decode())
+    return str(served.client().get("/metrics").body)
 
 
 def test_tasks_that_cannot_be_scheduled_are_listed_with_their_problem(served: ServedNode) -> None:

@@ -13,6 +13,7 @@ from heroctl_core.alerts.notifier import Delivery, Evaluation
 from heroctl_core.alerts.rules import RULES
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary
 from heroctl_core.catalogue.access_control.authorization import Actor
+from heroctl_core.config.node_blocks import Api
 from heroctl_core.errors import CommandRejected, RightsChanged
 from heroctl_core.raft.interface import Waiter
 from heroctl_core.server.http import watching
@@ -118,8 +119,8 @@ def test_acknowledging_an_alert_does_not_reveal_its_text(troubled: ServedNode) -
     assert "payroll error" not in json.dumps(answer)
 
 
-def test_metrics_can_require_a_token_and_follow_its_permissions(tmp_path: Path) -> None:
-    with serve(tmp_path, metrics_require_token=True) as served:
+def test_metrics_require_a_token_and_follow_its_permissions(tmp_path: Path) -> None:
+    with serve(tmp_path) as served:
         for name in ("payroll", "shop"):
             served.node.submit(
                 PutTask(name, TaskRecord("0 3 * * *", "UTC", 0, 0).to_bytes())
@@ -132,6 +133,17 @@ def test_metrics_can_require_a_token_and_follow_its_permissions(tmp_path: Path) 
         status, _, text = send_raw(served, "GET", "/metrics", Authorization=f"Bearer {token}")
         assert status == 200 and b'task="shop"' in text and b"heroctl_raft_has_quorum 1" in text
         assert b"payroll" not in text
+        served.node.replicator.go_read_only()
+        status, _, text = send_raw(served, "GET", "/metrics", Authorization=f"Bearer {token}")
+        assert status == 200 and b"heroctl_raft_has_quorum 0" in text
+
+
+def test_metrics_are_open_only_on_request(tmp_path: Path) -> None:
+    assert Api().metrics_require_token
+    with serve(tmp_path, metrics_require_token=False) as served:
+        record = TaskRecord("0 3 * * *", "UTC", 0, 0)
+        served.node.submit(PutTask("shop", record.to_bytes())).result()
+        assert b'task="shop"' in send_raw(served, "GET", "/metrics")[2]
 
 
 @pytest.fixture

@@ -132,7 +132,7 @@ def test_raft_counters_appear_in_metrics_and_status(
     counts = {"leader_changes": 3, "failed_installs": 2, "peers_cut_off": 7}
     raft_status = replace(served.node.replicator.status(), **counts)
     monkeypatch.setattr(served.node.replicator, "status", lambda: raft_status)
-    lines = send_raw(served, "GET", "/metrics")[2].decode().splitlines()
+    lines = served.client().get("/metrics").body.splitlines()
     status = served.client().get("/v1/status").body
     for name, count in counts.items():
         assert f"# TYPE heroctl_raft_{name}_total counter" in lines
@@ -147,7 +147,7 @@ def test_clock_skew_appears_in_metrics_and_status(
     members = tuple(replace(member, clock_ahead_s=-90.5) for member in raft_status.members)
     raft_status = replace(raft_status, state_ahead_s=3600.0, members=members)
     monkeypatch.setattr(served.node.replicator, "status", lambda: raft_status)
-    lines = send_raw(served, "GET", "/metrics")[2].decode().splitlines()
+    lines = served.client().get("/metrics").body.splitlines()
     assert {"heroctl_state_ahead_seconds 3600.0", "heroctl_clock_ahead_seconds -90.5"} <= set(lines)
     status = served.client().get("/v1/status").body
     assert status["state_ahead_s"] == 3600.0
@@ -156,7 +156,8 @@ def test_clock_skew_appears_in_metrics_and_status(
 
 def test_every_metric_has_help_and_type_lines(served: ServedNode) -> None:
     served.node.jobs.put("web", {})
-    status, headers, body = send_raw(served, "GET", "/metrics")
+    bearer = f"Bearer {served.token()}"
+    status, headers, body = send_raw(served, "GET", "/metrics", Authorization=bearer)
     assert (status, headers["Content-Type"]) == (200, "text/plain; version=0.0.4; charset=utf-8")
     lines = body.decode().splitlines()
     assert "heroctl_raft_has_quorum 1" in lines
@@ -174,7 +175,7 @@ def test_commit_latency_histogram_is_cumulative(
     counts = tuple(range(len(COMMIT_BOUNDS_S) + 1))
     raft_status = replace(served.node.replicator.status(), commits=CommitTimes(counts, 1.5))
     monkeypatch.setattr(served.node.replicator, "status", lambda: raft_status)
-    lines = send_raw(served, "GET", "/metrics")[2].decode().splitlines()
+    lines = served.client().get("/metrics").body.splitlines()
     assert "# TYPE heroctl_raft_commit_seconds histogram" in lines
     assert 'heroctl_raft_commit_seconds_bucket{le="0.005"} 3' in lines  # 0 + 1 + 2
     assert f'heroctl_raft_commit_seconds_bucket{{le="+Inf"}} {sum(counts)}' in lines

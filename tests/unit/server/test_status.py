@@ -26,7 +26,6 @@ from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.values.alerts import Alert, Severity
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.paths import ROOT
-from tests.harness.raw_http import send_raw
 
 DEPLOY = ROOT / "examples" / "deploy"
 OVERDUE = Alert("backup_overdue", "", Severity.CRITICAL, "no snapshot\nfor 49 hours", "look")
@@ -75,7 +74,7 @@ def populated(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> ServedNode
 
 
 def scrape_lines(served: ServedNode) -> list[str]:
-    return send_raw(served, "GET", "/metrics")[2].decode().splitlines()
+    return str(served.client().get("/metrics").body).splitlines()
 
 
 def test_backup_records_are_exported_as_metrics(populated: ServedNode) -> None:

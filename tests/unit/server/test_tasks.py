@@ -11,7 +11,6 @@ from heroctl_core.errors import CommandRejected
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
 from tests.harness.in_memory.memory_node import ServedNode
-from tests.harness.raw_http import send_raw
 
 CLAIM = {
     "cron": "0 * * * *",
@@ -107,7 +106,7 @@ def test_task_metrics_escape_the_task_name(served: ServedNode) -> None:
     served.client().request(
         "POST", build_path("task-claim", 'say "hi"'), body={**CLAIM, "fence": 2}
     )
-    text = send_raw(served, "GET", "/metrics")[2].decode()
+    text = served.client().get("/metrics").body
     assert 'heroctl_task_last_success_timestamp_seconds{task="say \\"hi\\""} 0' in text
     assert 'heroctl_task_next_run_timestamp_seconds{task="say \\"hi\\""} ' in text
 

@@ -152,7 +152,7 @@ def test_refused_write_is_not_proposed_and_is_counted(served: ServedNode) -> Non
         assert (status, headers["Retry-After"]) == (429, "1")
         assert json.loads(problem)["reason"] == "overloaded"
         assert len(served.node.replicator._stalled) == 1
-        metrics = send_raw(served, "GET", "/metrics")[2]
+        metrics = send_raw(served, "GET", "/metrics", Authorization=f"Bearer {token}")[2]
         assert b'heroctl_api_refused_total{route="/v1/jobs/{name}"} 1\n' in metrics
         served.node.replicator.close()
 

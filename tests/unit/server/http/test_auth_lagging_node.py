@@ -34,7 +34,8 @@ def test_node_without_its_state_checks_a_token_only_after_catching_up(served: Se
     replicator.go_read_only()
     status, _, body = send_raw(served, "GET", "/v1/status", **headers)
     assert (status, json.loads(body)["reason"]) == (503, "no_leader")
-    assert send_raw(served, "GET", "/metrics")[0] == 200
+    assert send_raw(served, "GET", "/metrics", **headers)[0] == 503
+    assert "heroctl_raft_has_quorum 0" in served.client().get("/metrics").body
     replicator.go_normal()
     assert send_raw(served, "GET", "/v1/jobs", **headers)[0] == 200
 
