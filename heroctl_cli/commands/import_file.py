@@ -12,7 +12,7 @@ from typing import Any, Final
 import click
 
 from heroctl_core.base.files import write_atomic
-from heroctl_core.base.formatting import format_count
+from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.base.text import TextParseError
 from heroctl_core.base.variables import check_prefix
 from heroctl_core.errors import ConfigError, UsageError
@@ -55,7 +55,9 @@ _ENCRYPTED_VALUES: Final = {
     "--to", "path", type=click.Path(path_type=Path), metavar="FILE",
     help="Write the documents with their secret values to this new file, with mode 600.",
 )  # fmt: skip
-@click.option("--apply", is_flag=True, help="Print the plan and write it to the cluster.")
+@click.option(
+    "--apply", is_flag=True, help="Write it to the cluster, unless a value or service is left out."
+)
 @connection.add_connection_options
 def command(
     addr: str | None,
@@ -75,6 +77,11 @@ def command(
     try:
         _convert(name, text, conversion, plural, machine)
         _check_usable(conversion)
+        if apply and conversion.is_partial:
+            raise ConfigError(
+                f"{name}: a value or service is left out, so nothing was written",
+                hint=f"to import only the rest: {_format_partial_import(file)}",
+            )
         _deliver(addr, name, conversion.documents, path, apply=apply)
     except TextParseError as error:
         raise ConfigError(f"{name}:{error.line}:{error.column}: {error.problem}") from None
@@ -82,6 +89,23 @@ def command(
         raise ConfigError(f"{name}: {error}") from None
     finally:
         _report(conversion)
+
+
+def _format_partial_import(file: str) -> str:
+    """Return the commands that apply what can be imported, to the same cluster."""
+    given: dict[str, Any] = click.get_current_context().params | {
+        "context": output.get_settings().context
+    }
+
+    def format_options(*names: str) -> str:
+        return "".join(f" --{name} {shell_quote(given[name])}" for name in names if given[name])
+
+    # The file holds secrets. Without a suffix, `apply -f DIRECTORY` never reads it by accident.
+    draft = f"import-{os.getpid()}"
+    return (
+        f"heroctl import {shell_quote(file)}{format_options('prefix', 'machine')} --to {draft} && "
+        f"heroctl apply -f {draft}{format_options('addr', 'context')} && rm {draft}"
+    )
 
 
 def _deliver(

@@ -9,7 +9,7 @@ from typing import Any
 
 from heroctl_core.errors import Invalid
 
-from .compose_service import RUNS_ONCE, ServiceConverter, UnsupportedService
+from .compose_service import MERGE_FILES, RUNS_ONCE, ServiceConverter, UnsupportedService
 from .compose_variables import ComposeVariables, UnresolvedVariable
 from .conversion import Conversion, MalformedInput, require_mapping
 
@@ -31,7 +31,7 @@ def convert_compose(
         for name, service in require_mapping(project["services"], "services").items()
     }
     converters = {
-        name: ServiceConverter(name, service, conversion.prefix, variables)
+        name: ServiceConverter(name, service, conversion.prefix, variables, file.parent)
         for name, service in services.items()
     }
     reasons = _find_ordered_services(services)
@@ -46,7 +46,7 @@ def convert_compose(
         conversion.documents += converter.conversion.documents
     _summarize(conversion, imported, {name: reasons[name] for name in services if name in reasons})
     for subject in ["include"] * ("include" in project) + _find_override_files(file):
-        conversion.omit(subject, "import the output of docker compose config instead")
+        conversion.omit(subject, MERGE_FILES)
     if variables.used and imported:
         names = ", ".join(sorted(variables.used))
         conversion.warnings.append(f"taken from the environment or .env: {names}")

@@ -6,16 +6,20 @@ import math
 import re
 import shlex
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any, Final
 
 from heroctl_core.base.redaction import redact
 from heroctl_core.limits import KIB, MIB
+from heroctl_core.toolkit.documents import read_text_file
 from heroctl_core.toolkit.jobs import parse_job_spec
 
 from .compose_variables import SECRET_VARIABLE, ComposeVariables
 from .conversion import Conversion, MalformedInput, require_list, require_mapping, require_text
 
 RUNS_ONCE: Final = "it runs once, but a job starts again whenever it exits"
+# Without this option, Compose would print the values of .env and `env_file` like literals.
+MERGE_FILES: Final = "import the output of docker compose config --no-interpolate instead"
 
 _CONVERTED_KEYS: Final = ("image", "command", "ports", "volumes", "deploy", "mem_limit", "restart")
 # Without these, a job still runs the same program, as the same user and on the same data. Any other
@@ -69,8 +73,14 @@ class ServiceConverter:
     """
 
     def __init__(
-        self, name: str, service: dict[str, Any], prefix: str, variables: ComposeVariables
+        self,
+        name: str,
+        service: dict[str, Any],
+        prefix: str,
+        variables: ComposeVariables,
+        directory: Path,
     ) -> None:
+        self._directory = directory
         self._name = name
         self._variables = variables
         self._subject = f"service {name}"
@@ -113,13 +123,11 @@ class ServiceConverter:
         image = require_text(self._read("image"), f"{self._subject}: image")
         if self._service.get("profiles"):
             raise UnsupportedService("Compose starts it only for one of its profiles")
-        if {"env_file", "extends"} & self._service.keys():
-            raise UnsupportedService(
-                "it reads other files: import what docker compose config prints"
-            )
+        if "extends" in self._service:
+            raise UnsupportedService(f"it extends another service: {MERGE_FILES}")
         if not image:
             raise UnsupportedService("it has no image, and HeroCtl does not build images")
-        known = (*_CONVERTED_KEYS, *_IGNORED_KEYS, "environment", "profiles")
+        known = (*_CONVERTED_KEYS, *_IGNORED_KEYS, "environment", "env_file", "profiles")
         if others := [key for key in self._service if key not in known]:
             raise UnsupportedService(f"jobs do not support {', '.join(others)}")
         command = self._read("command")
@@ -133,9 +141,13 @@ class ServiceConverter:
             if not _PLAIN_COMMAND.fullmatch(text):
                 raise UnsupportedService("its command has shell syntax: write it as a list")
         words = [require_text(word, subject) for word in require_list(command, subject)]
-        has_variables = "$" in str(self._service.get("command"))
-        if has_variables and (secret := self._variables.find_secret_in(" ".join(words))):
-            raise UnsupportedService(f"its command would store {secret} unencrypted")
+        written = self._service.get("command", [])
+        for text in filter(None, [written] if isinstance(written, str) else written):
+            if variable := self._variables.find_outside_variable(text):
+                raise UnsupportedService(
+                    f"its command would store {variable} unencrypted: pass it in environment, or "
+                    "write its value in the command"
+                )
         self._spec["image"] = image if "build" in self._service else _add_default_registry(image)
         if any(map(_has_credential, words)):
             self.notes.append("its command may contain a password, which is stored unencrypted")
@@ -154,11 +166,13 @@ class ServiceConverter:
                 if name in entries and _VARIABLE.fullmatch(name):
                     self.notes.append(f"environment {name}: a later entry sets it again")
                 entries[name] = value if equals else None
-        for number, (name, text) in enumerate(require_mapping(entries, subject).items(), 1):
-            if not _VARIABLE.fullmatch(name):
-                # With a mistyped separator, the name would include the value.
-                label = name if re.fullmatch(r"[\w.-]+", name) else f"in entry {number}"
-                raise UnsupportedService(f"a job cannot set the variable {label}")
+        entries = require_mapping(entries, subject)
+        for name, value in self._read_env_files().items():
+            if name not in entries:
+                _check_variable_name(name, "of its env_file")
+                self._store_variable(name, value, is_secret=True)
+        for number, (name, text) in enumerate(entries.items(), 1):
+            _check_variable_name(name, f"in entry {number}")
             if text is not None:
                 self._add_variable(name, require_text(text, f"{subject} {name}"))
             elif self._variables.get(name) is not None:
@@ -166,17 +180,36 @@ class ServiceConverter:
             else:
                 self.notes.append(f"{name} is not set, so the job does not get it")
 
+    def _read_env_files(self) -> dict[str, str]:
+        """Return the variables of the service's `env_file`, in which a later file wins."""
+        entries = self._read("env_file") or []
+        values: dict[str, str] = {}
+        for entry in entries if isinstance(entries, list) else [entries]:
+            options = entry if isinstance(entry, dict) else {"path": entry}
+            file = require_text(options.get("path"), f"{self._subject}: env_file")
+            if options.get("format"):
+                raise UnsupportedService(f"the format of {file} is not supported")
+            if (path := self._directory / file).is_file():
+                text = read_text_file(path)
+                values |= self._variables.resolve_env_file(text, file, values)
+            elif str(options.get("required")).lower() != "false":
+                raise UnsupportedService(f"its env_file {file} does not exist")
+        return values
+
     def _add_variable(self, name: str, text: str) -> None:
         unset: set[str] = set()
         value = self._variables.interpolate(text, unset)
-        if "\n" in value or "\r" in value:
-            raise UnsupportedService(f"{name} has several lines, which a job's variable cannot")
         if unset and any(map(SECRET_VARIABLE.search, [name, *unset])):
             raise UnsupportedService(f"the variable {self._variables.describe_unset(min(unset))}")
         for missing in map(self._variables.describe_unset, sorted(unset)):
             self.notes.append(f"{missing}, and is replaced by nothing")
-        has_secret = "$" in text and self._variables.find_secret_in(value)
-        if has_secret or SECRET_VARIABLE.search(name) or _has_credential(value):
+        is_from_outside = self._variables.find_outside_variable(text) is not None
+        self._store_variable(name, value, is_secret=is_from_outside)
+
+    def _store_variable(self, name: str, value: str, *, is_secret: bool) -> None:
+        if "\n" in value or "\r" in value:
+            raise UnsupportedService(f"{name} has several lines, which a job's variable cannot")
+        if is_secret or SECRET_VARIABLE.search(name) or _has_credential(value):
             path = f"{self._name}/{name}"
             secret = self.conversion.add_secret(path, value.encode(), jobs=self._job)
             self._spec.setdefault("secrets", {})[name] = secret
@@ -286,6 +319,13 @@ class ServiceConverter:
         section = require_mapping(parent.get(path.rpartition(".")[2]), f"{self._subject}: {path}")
         self.ignored_keys += (f"{path}.{key}" for key in section if key not in used)
         return section
+
+
+def _check_variable_name(name: str, location: str) -> None:
+    if not _VARIABLE.fullmatch(name):
+        # With a mistyped separator, the name would include the value.
+        label = name if re.fullmatch(r"[\w.-]+", name) else location
+        raise UnsupportedService(f"a job cannot set the variable {label}")
 
 
 def _shorten_volume(entry: dict[str, Any]) -> str:

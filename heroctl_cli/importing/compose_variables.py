@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from .env_file import iter_raw_assignments
@@ -13,6 +13,7 @@ _REFERENCE: Final = re.compile(r"\$(?:\$|([A-Za-z_]\w*)|\{)", re.ASCII)
 _EXPRESSION: Final = re.compile(r"([A-Za-z_]\w*)(?:(:?)([-+?])(.*))?", re.ASCII | re.DOTALL)
 _ESCAPES: Final = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True)) | {"$": "$$"}
 _MAX_NESTING: Final = 32
+_PROJECT_NAME: Final = "COMPOSE_PROJECT_NAME"
 
 
 class UnresolvedVariable(ValueError):
@@ -32,11 +33,31 @@ class ComposeVariables:
         self._values = {k: v for k, v in environment.items() if not k.startswith("HEROCTL_")}
         self.used: set[str] = set()
         self._incomplete: set[str] = set()  # These refer to a variable that is not set.
-        for name, quote, text in iter_raw_assignments(env_file_text):
-            if quote == '"':
-                text = re.sub(r"\\(.)", lambda match: _ESCAPES.get(match[1], match[0]), text)
-            if name not in environment:
-                self._assign(name, text.replace("$", "$$") if quote == "'" else text)
+        self._inserted: list[str] = []
+        self._is_project_name_derived = False
+        for name, text in _iter_templates(env_file_text, ".env"):
+            if name not in environment and text is not None:
+                self._assign(name, text)
+
+    def resolve_env_file(
+        self, text: str, file: str, earlier: Mapping[str, str]
+    ) -> Iterator[tuple[str, str]]:
+        """Yield the variables of a service's `env_file`, or raise UnresolvedVariable.
+
+        A reference means the project's variable, or else that of an earlier line or file.
+        """
+        scope = ComposeVariables({**earlier, **self._values})
+        scope._incomplete = self._incomplete
+        for name, template in _iter_templates(text, file):
+            unset: set[str] = set()
+            if template is None and name not in scope._values:
+                continue
+            value = scope.interpolate(f"${{{name}}}" if template is None else template, unset)
+            if unset:
+                raise UnresolvedVariable(f"a value in {file} refers to a variable that is not set")
+            if name not in self._values:
+                scope._values[name] = value
+            yield name, value
 
     def _assign(self, name: str, text: str) -> None:
         unset: set[str] = set()
@@ -49,7 +70,8 @@ class ComposeVariables:
     def set_project_name(self, name: str) -> None:
         """Define COMPOSE_PROJECT_NAME as Compose does, unless it is set."""
         name = re.sub(r"[^a-z0-9_-]", "", self.interpolate(name, set()).lower()).lstrip("_-")
-        self._values.setdefault("COMPOSE_PROJECT_NAME", name)
+        self._is_project_name_derived = _PROJECT_NAME not in self._values
+        self._values.setdefault(_PROJECT_NAME, name)
 
     def describe_unset(self, name: str) -> str:
         """Say what is missing, without quoting .env, where `$word` can be part of a password."""
@@ -62,10 +84,12 @@ class ComposeVariables:
             self.used.add(name)
         return self._values.get(name)
 
-    def find_secret_in(self, text: str) -> str | None:
-        """Return the name of a used variable that seems to be a secret and is part of `text`."""
-        names = (name for name in sorted(self.used - {"PWD"}) if SECRET_VARIABLE.search(name))
-        return next((name for name in names if (v := self._values[name]) and v in text), None)
+    def find_outside_variable(self, text: str) -> str | None:
+        """Return a variable whose value `text` takes from the environment or .env, if any."""
+        self._inserted.clear()
+        self.interpolate(text, set())
+        derived = _PROJECT_NAME if self._is_project_name_derived else None
+        return next((name for name in self._inserted if name != derived), None)
 
     def interpolate(self, text: str, unset: set[str], depth: int = 0) -> str:
         """Return `text` with its variables replaced, and add the missing ones to `unset`."""
@@ -94,6 +118,7 @@ class ComposeVariables:
             return self.interpolate(argument, unset, depth + 1) if is_set else ""
         if is_set:
             unset.update({name} & self._incomplete)
+            self._inserted += [name] if value else []
             return value or ""
         if operator == "?":
             raise UnresolvedVariable(f"the required variable {name} is not set")
@@ -101,6 +126,14 @@ class ComposeVariables:
             return self.interpolate(argument, unset, depth + 1)
         unset.add(name)
         return ""
+
+
+def _iter_templates(env_file_text: str, file: str) -> Iterator[tuple[str, str | None]]:
+    """Yield each variable of an env file with the text to interpolate, or None if it has none."""
+    for name, quote, text in iter_raw_assignments(env_file_text, file):
+        if text and quote == '"':
+            text = re.sub(r"\\(.)", lambda match: _ESCAPES.get(match[1], match[0]), text)
+        yield name, text.replace("$", "$$") if text and quote == "'" else text
 
 
 def _find_closing_brace(text: str, start: int) -> int:

@@ -33,7 +33,7 @@ def convert_consul(documents: Sequence[Any], conversion: Conversion) -> None:
                 if data
                 else "folders need no entry"
             )
-            conversion.omit(key, reason)
+            conversion.omit(key, reason, is_harmless=not data)
             continue
         conversion.add_setting(key, data)
         used = ("key", "value") if entry.get("flags") else ("key", "value", "flags")

@@ -24,6 +24,7 @@ class Conversion:
         documents: The documents, in the order of the file.
         omitted: What was not carried over, each entry with its name and the reason.
         warnings: What was carried over but may behave differently.
+        is_partial: Whether a value or a service is among the omitted entries.
         summary: What was carried over, if the documents do not show that.
     """
 
@@ -31,6 +32,7 @@ class Conversion:
     documents: list[dict[str, Any]] = field(default_factory=list, repr=False)
     omitted: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    is_partial: bool = False
     summary: str = ""
 
     def add_secret(self, name: str, data: bytes, **metadata: str) -> str:
@@ -52,16 +54,17 @@ class Conversion:
         else:
             self.documents.append({"kind": "setting", "name": self.prefix + name, "value": value})
 
-    def omit(self, subject: str, reason: str) -> None:
-        """Record that something is not carried over."""
+    def omit(self, subject: str, reason: str, *, is_harmless: bool = False) -> None:
+        """Record that something is not carried over. It is harmless if no value in use is lost."""
         self.omitted.append(f"{subject}: {reason}")
+        self.is_partial |= not is_harmless
 
     def omit_other_keys(
         self, subject: str, mapping: Mapping[str, Any], used: Collection[str]
     ) -> None:
         """List the keys of `mapping` that the converter does not use."""
         if others := [key for key in mapping if key not in used]:
-            self.omit(f"fields of {subject}", ", ".join(others))
+            self.omit(f"fields of {subject}", ", ".join(others), is_harmless=True)
 
 
 def require_mapping(value: object, subject: str) -> dict[str, Any]:

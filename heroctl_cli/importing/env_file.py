@@ -1,25 +1,30 @@
 """Convert a .env file to secrets or settings.
 
 This is the adapter for python-dotenv, which defines how quotes, escapes and comments are read,
-except that single quotes keep every backslash.
+except that single quotes keep every backslash and reference.
 """
 
 from __future__ import annotations
 
 import io
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from dotenv.parser import Binding, Original, parse_stream
 
+from heroctl_core import limits
 from heroctl_core.base import variables
 from heroctl_core.base.text import describe_character, find_stray_character
 
 from ..values.environment import format_mapping_option
 from .conversion import Conversion, MalformedInput
 
-_REFERENCE: Final = re.compile(r"\$[{(A-Za-z_]")
+_REFERENCE: Final = re.compile(r"\$\{([^}:$]*)\}")
+_BARE_REFERENCE: Final = re.compile(r"\$([A-Za-z_]\w*)", re.ASCII)
+# Random passwords contain `$word` and `$(` too, so these match only the likes of $HOME and $(pwd).
+_CONVENTIONAL_NAME: Final = re.compile(r"[A-Z][A-Z_]{2,}")
+_COMMAND: Final = re.compile(r"`|\$\([a-z./]{2,}+[\w-]*+[ )]")
 # python-dotenv needs over 100 bytes of memory for each character after an opening quote.
 _QUOTED_CHARS_MAX: Final = 1_000_000
 _QUOTED_VALUE: Final = re.compile(
@@ -29,8 +34,8 @@ _QUOTED_VALUE: Final = re.compile(
 )
 # In double quotes, python-dotenv decodes these escapes, but a shell and Node's dotenv do not.
 _DECODED_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\[abftv']")
-# In double quotes, a shell removes this backslash, but python-dotenv does not.
-_KEPT_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\[$`\n]")
+# A shell removes this backslash, but python-dotenv does not.
+_KEPT_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\[$\n]")
 
 
 def is_env_file(text: str) -> bool:
@@ -42,17 +47,23 @@ def is_env_file(text: str) -> bool:
 def convert_env_file(text: str, conversion: Conversion, *, kind: str) -> None:
     """Add a secret or setting for each variable, or raise MalformedInput."""
     last: dict[str, tuple[int, Binding]] = {}
+    values: dict[str, str] = {}
+    room = limits.TEXT_BYTES  # References to references can double the size with every line.
     for line, binding in _parse_bindings(text):
         if problem := _find_problem(binding):
             raise MalformedInput(f"line {line} {problem}")
         assert binding.key is not None
         if binding.key in last:
             earlier = f"{binding.key} in line {last[binding.key][0]}"
-            conversion.omit(earlier, f"line {line} sets it again")
+            conversion.omit(earlier, f"line {line} sets it again", is_harmless=True)
         last[binding.key] = line, binding
-    for variable, (_, binding) in last.items():
         quote, raw_text = _get_raw_value(binding)
-        data = (raw_text if quote == "'" else binding.value or "").encode()
+        parts = [raw_text] if quote == "'" else _expand_references(line, binding, values)
+        if (room := room - sum(map(len, parts))) < 0:
+            raise MalformedInput(f"line {line} makes the values too large: remove references")
+        values[binding.key] = "".join(parts)
+    for variable, (_, binding) in last.items():
+        data = values[variable].encode()
         if kind == "setting":
             conversion.add_setting(variable, data)
         elif variables.derive_variable_name(variable) == variable:
@@ -63,13 +74,36 @@ def convert_env_file(text: str, conversion: Conversion, *, kind: str) -> None:
         conversion.warnings += (f"{variable} {text}" for text in _find_value_surprises(binding))
 
 
-def iter_raw_assignments(text: str) -> Iterator[tuple[str, str, str]]:
-    """Yield each variable with its quote and its text, in which double quotes decode no escapes."""
+def _expand_references(line: int, binding: Binding, earlier: Mapping[str, str]) -> list[str]:
+    """Return the parts of a value, or raise MalformedInput if it depends on who reads the file."""
+    parts = _REFERENCE.split(value := binding.value or "")
+    has_unknown_name = any(name not in earlier for name in parts[1::2])
+    bare_names = _BARE_REFERENCE.findall(value)
+    if _KEPT_ESCAPE.search(_get_raw_value(binding)[1]) or "$${" in value:
+        problem = "an escaped $ or line break, which only some programs decode"
+    elif _COMMAND.search(value):
+        problem = "a backtick or $(...), which some programs run or remove"
+    elif has_unknown_name or any("${" in text for text in parts[::2]):
+        problem = "a ${...} that is not just the name of a variable from an earlier line"
+    elif any(name in earlier or _CONVENTIONAL_NAME.fullmatch(name) for name in bare_names):
+        problem = "a $NAME without braces, which only some programs expand"
+    else:
+        parts[1::2] = [earlier[name] for name in parts[1::2]]
+        return parts
+    advice = "write the exact value in single quotes, or refer to an earlier line as ${NAME}"
+    raise MalformedInput(f"line {line} has {problem}: {advice}")
+
+
+def iter_raw_assignments(text: str, file: str) -> Iterator[tuple[str, str, str | None]]:
+    """Yield each variable with its quote and its text, in which double quotes decode no escapes.
+
+    The text is None if the line has only a name.
+    """
     for line, binding in _parse_bindings(text):
-        if binding.error:
-            raise MalformedInput(f"line {line} of .env {_find_problem(binding)}")
-        if binding.key is not None and binding.value is not None:
-            yield binding.key, *_get_raw_value(binding)
+        if binding.error or binding.key is None:
+            raise MalformedInput(f"line {line} of {file} {_find_problem(binding)}")
+        quote, raw_text = _get_raw_value(binding)
+        yield binding.key, quote, None if binding.value is None else raw_text
 
 
 def _get_raw_value(binding: Binding) -> tuple[str, str]:
@@ -137,22 +171,11 @@ def _find_value_surprises(binding: Binding) -> Iterator[str]:
     value = binding.value or ""
     source = binding.original.string
     quote, raw_text = _get_raw_value(binding)
-    # python-dotenv expands ${NAME} even in single quotes.
-    if "${" in value or (quote != "'" and _REFERENCE.search(value)):
-        yield "contains a reference with $, which is stored as written and never expanded"
     if quote == '"' and _DECODED_ESCAPE.search(raw_text):
         yield "has a backslash escape that is decoded: to keep the backslash, use single quotes"
-    if quote == '"' and _KEPT_ESCAPE.search(raw_text):
-        yield "has a backslash that is stored as written, although a shell would remove it"
-    if quote == "'" and raw_text != value:
-        yield "has two backslashes that are both stored, although python-dotenv would keep one"
-    if quote == "'" and "'" in raw_text:
-        yield "has a backslash before a quote, which is stored without it"
     if quote:
         return
-    if value.startswith("`"):
-        yield "begins with a backtick, which is stored as part of the value"
-    elif value.endswith("\\"):
+    if value.endswith("\\"):
         yield "ends in a backslash, which is stored as part of the value and continues no line"
     elif "#" in value:
         yield "contains an unquoted #, which is stored as part of the value"

@@ -68,7 +68,8 @@ def _convert_object(kind: str, item: dict[str, Any], conversion: Conversion) -> 
                 advice = "quote a value that begins with # or &"
                 conversion.warnings.append(f"{path} has no value and is stored empty: {advice}")
             if key in values:
-                conversion.omit(subject, f"the other value of {key}, which {field} overrides")
+                reason = f"the other value of {key}, which {field} overrides"
+                conversion.omit(subject, reason, is_harmless=True)
             values[key] = (
                 decode_base64(value, path) if is_base64 else require_text(value, path).encode()
             )
@@ -83,7 +84,7 @@ def _convert_object(kind: str, item: dict[str, Any], conversion: Conversion) -> 
             f"{subject}: exec sets {', '.join(renamed)} in upper case; {advice}"
         )
     if not values:
-        conversion.omit(subject, "it has no values")
+        conversion.omit(subject, "it has no values", is_harmless=True)
     others = item | {f"metadata.{key}": value for key, value in metadata.items()}
     used = ("apiVersion", "kind", "metadata", "metadata.name", *_DATA_FIELDS[kind])
     conversion.omit_other_keys(subject, others, used)

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.system
 
 
 def test_file_and_its_resolved_form_become_the_same_job(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     original = compose_project.write(tmp_path)
     resolved = tmp_path / "resolved.json"
@@ -23,6 +23,6 @@ def test_file_and_its_resolved_form_become_the_same_job(
     for name, value in compose_project.ENVIRONMENT.items():
         monkeypatch.setenv(name, value)
     for file in (resolved, original):
-        assert run(["import", str(file), "-o", "json"]) == 0
-        [job] = json.loads(capsys.readouterr().out)
-        assert {key: job["spec"][key] for key in compose_project.SPEC} == compose_project.SPEC
+        imported = file.with_suffix(".imported")
+        assert run(["import", str(file), "--to", str(imported)]) == 0
+        assert compose_project.read_spec(imported) == compose_project.SPEC

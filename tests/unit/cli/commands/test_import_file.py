@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import shlex
 import stat
 from base64 import b64encode
 from pathlib import Path
@@ -10,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.harness.cli.results import CommandResult
 from tests.harness.in_memory.memory_node import ServedNode
 
 SECRET = "s3cr3tXq9"
@@ -22,7 +25,7 @@ EMPTY=
 UNSET= # nothing
 KEY="first
 second\\tcolumn"
-URL=${{HOST}}/ü
+URL=${{http_proxy}}/ü
 """
 VALUES = {
     "DB_PASSWORD": f"{SECRET} # kept",
@@ -30,7 +33,7 @@ VALUES = {
     "EMPTY": "",
     "UNSET": "",
     "KEY": "first\nsecond\tcolumn",
-    "URL": "${HOST}/ü",
+    "URL": "http://proxy:3128/ü",
 }
 KUBERNETES = f"""\
 apiVersion: v1
@@ -96,6 +99,28 @@ def read_secrets(served: ServedNode) -> dict[str, Any]:
     return {item.name: secrets.get(item.name).value for item in secrets.list()}
 
 
+def import_rest(
+    cli: Any, served: ServedNode, *arguments: object, stdin: str | bytes
+) -> CommandResult:
+    """See `--apply` refuse and write nothing, run the commands that it prints, and return it."""
+    revision = served.node.revision
+    done: CommandResult = cli("import", "-", *arguments, "--apply", stdin=stdin)
+    assert done.code == 2 and "nothing was written" in done.err
+    assert served.node.revision == revision
+    [hint] = re.findall("to import only the rest: (.*)", done.err)
+    for program, *words in map(shlex.split, hint.split(" && ")):
+        if program == "rm":
+            Path(*words).unlink()
+        else:
+            assert program == "heroctl" and cli(*words, stdin=stdin).code == 0
+    return done
+
+
+@pytest.fixture(autouse=True)
+def scratch_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
 def read_settings(served: ServedNode) -> dict[str, Any]:
     return {item.name: item.value for item in served.node.settings.list()}
 
@@ -110,7 +135,7 @@ def test_env_file_is_imported_as_editors_save_it(
     done = cli("import", "-", "--prefix", "shop/", "--apply", stdin=data)
     assert (done.code, done.out) == (0, "created: 6 secrets\n")
     assert read_secrets(served) == {f"shop/{k}": v.encode() for k, v in VALUES.items()}
-    assert "create  secret shop/KEY" in done.err and "URL contains a reference" in done.err
+    assert "create  secret shop/KEY" in done.err
     assert SECRET not in done.err
     again = cli("import", "-", "--prefix", "shop/", "--apply", stdin=data)
     assert again.out == "unchanged: 6 secrets\n"
@@ -137,8 +162,8 @@ def test_written_file_is_private_complete_and_never_overwritten(
 
 
 def test_import_names_each_variable_that_would_change(cli: Any, served: ServedNode) -> None:
-    text = "A=1\n\nA=2\nlower=1\nPYTHONPATH=x\nCOLOR=a#b\nTICK=`a`\n"
-    text += 'DIR="C:\\temp"\nLOGS=/a/$USER\nLONG=a\\\nQUIET=\'a$b\\t\'\nPEM="a\\nb\\\\t"\n'
+    text = "A=1\n\nA=2\nlower=1\nPYTHONPATH=x\nCOLOR=a#b\n"
+    text += 'DIR="C:\\temp"\nLONG=a\\\nQUIET=\'a$b\\t\'\nPEM="a\\nb\\\\t"\n'
     done = cli("import", "-", "--as", "settings", "--prefix", "s/", "--apply", stdin=text)
     assert read_settings(served)["s/A"] == "2"
     for warning in (
@@ -146,9 +171,7 @@ def test_import_names_each_variable_that_would_change(cli: Any, served: ServedNo
         "will set lower as LOWER: to keep its name, add --setting lower=s/lower",
         "only with --setting PYTHONPATH=s/PYTHONPATH",
         "COLOR contains an unquoted #",
-        "TICK begins with a backtick",
         "DIR has a backslash",
-        "LOGS contains a reference",
         "LONG ends in a backslash",
     ):
         assert warning in done.err
@@ -158,9 +181,6 @@ def test_import_names_each_variable_that_would_change(cli: Any, served: ServedNo
 @pytest.mark.parametrize(
     ("text", "value", "warning"),
     [
-        (r"'\\files\shop'", r"\\files\shop", "two backslashes"),
-        (r"'it\'s'", "it's", "before a quote"),
-        (r'"pa\$5word"', r"pa\$5word", "a shell would remove it"),
         (r'"it\'s"', "it's", "escape that is decoded"),
         ("word\u00a0", "word", "which is not stored"),
     ],
@@ -174,7 +194,7 @@ def test_env_value_that_readers_disagree_on_is_named(
 
 
 def test_kubernetes_values_keep_their_spelling(cli: Any, served: ServedNode) -> None:
-    done = cli("import", "-", "--apply", stdin=KUBERNETES)
+    done = import_rest(cli, served, stdin=KUBERNETES)
     assert read_secrets(served) == {"db/user": b"shop", "db/pin": b"0123", "db/der": b"\xff\0"}
     assert read_settings(served) == {"web/country": "NO", "web/app.ini": "a=1\n"}
     for omitted in ("type, metadata.namespace, metadata.annotations", "web/logo", "Deployment web"):
@@ -184,7 +204,7 @@ def test_kubernetes_values_keep_their_spelling(cli: Any, served: ServedNode) -> 
 
 
 def test_consul_export_becomes_text_settings(cli: Any, served: ServedNode) -> None:
-    done = cli("import", "-", "--apply", stdin=CONSUL)
+    done = import_rest(cli, served, stdin=CONSUL)
     assert read_settings(served) == {"app/port": "080", "app/empty": ""}
     for omitted in (
         "app/: folders",
@@ -207,9 +227,38 @@ def test_consul_export_from_powershell_keeps_its_values(cli: Any, served: Served
     """The file is UTF-16, and each value, even a folder's, has its own byte order mark."""
     value = "\ufeffa: 1\r\n"
     entries = [{"key": key, "value": b64encode(value.encode()).decode()} for key in ("a/", "a/b")]
-    done = cli("import", "-", "--apply", stdin=json.dumps(entries).encode("utf-16"))
+    done = import_rest(cli, served, stdin=json.dumps(entries).encode("utf-16"))
     assert read_settings(served) == {"a/b": value}
     assert "not imported: a/: this folder has a value" in done.err
+
+
+def test_rest_is_imported_to_the_same_cluster(
+    cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HEROCTL_TOKEN", served.token())
+    monkeypatch.delenv("HEROCTL_DATA_DIR")
+    text = "services: {a: {image: a, volumes: ['data:/d']}, b: {build: .}}"
+    import_rest(cli, served, "--machine", "m", "--addr", served.address, stdin=text)
+    assert [job.spec["machines"] for job in served.node.jobs.list()] == [["m"]]
+
+
+@pytest.mark.parametrize(
+    ("text", "is_complete"),
+    [
+        ('[{"key": "a/", "value": null}, {"key": "a/b", "flags": 1, "value": "YQ=="}]', True),
+        (SECRET_HEAD + "type: Opaque\ndata: {a: YQ==}\nstringData: {a: b}", True),
+        (SECRET_HEAD + "---\n" + SECRET_HEAD + "data: {a: YQ==}", True),
+        (SECRET_HEAD + "data: {a: YQ==}\n---\nkind: SealedSecret", False),
+        ("include: [more.yaml]\nservices: {a: {image: a}}", False),
+    ],
+)
+def test_only_a_lost_value_or_service_stops_the_import(
+    cli: Any, served: ServedNode, text: str, is_complete: bool
+) -> None:
+    revision = served.node.revision
+    done = cli("import", "-", "--apply", stdin=text)
+    assert "not imported" in done.err
+    assert (done.code == 0, served.node.revision > revision) == (is_complete, is_complete)
 
 
 def test_items_of_a_typed_kubernetes_list_need_no_kind(cli: Any, served: ServedNode) -> None:
@@ -219,7 +268,7 @@ def test_items_of_a_typed_kubernetes_list_need_no_kind(cli: Any, served: ServedN
 
 
 def test_compose_service_becomes_a_job(cli: Any, served: ServedNode) -> None:
-    done = cli("import", "-", "--prefix", "shop/", "--apply", stdin=COMPOSE)
+    done = import_rest(cli, served, "--prefix", "shop/", stdin=COMPOSE)
     (job,) = served.node.jobs.list()
     assert job.name == "shop-web"
     assert job.spec == {
@@ -289,7 +338,7 @@ def test_compose_volume_stays_on_the_chosen_machine(cli: Any) -> None:
         (f'A=1\n\nB="{SECRET}\n', "line 3 has a quote that is never closed"),
         (f"A=1\n{SECRET}\n", "line 2 is not NAME=VALUE"),
         (f"A=1\n{SECRET}+/==\n", "line 2 has an invalid name"),
-        ("A=`one\ntwo three`\n", "line 2 is not NAME=VALUE"),
+        ("A=`one\ntwo three`\n", "line 1 has a backtick"),
         ("A=1\nB\u200b=2\n", "U+200B"),
         ("A=1\nB=a\0b\n", "NUL"),
         ("A=1\nB=ENC[AES256_GCM,data:x]\n", "SOPS"),

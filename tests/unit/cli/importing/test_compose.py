@@ -27,7 +27,9 @@ SECRET = "s3cr3tXq9"
         ("deploy: {restart_policy: {condition: none}}", "it runs once"),
         ("deploy: {mode: replicated-job}", "it runs once"),
         ("user: '1000', secrets: [a]", "jobs do not support user, secrets"),
-        ("env_file: a.env", "docker compose config"),
+        ("env_file: a.env", "a.env does not exist"),
+        ("env_file: [{path: a.env, format: raw}]", "the format of a.env"),
+        ("extends: web", "docker compose config --no-interpolate"),
         ("environment: {discovery.type: single-node}", "cannot set the variable discovery.type"),
         ("environment: {DB_PASSWORD: $NO_VALUE}", "NO_VALUE is not set"),
         ("environment: {A: '${NO_VALUE:?set it}'}", "required variable NO_VALUE"),
@@ -114,8 +116,57 @@ def test_variables_are_resolved_as_compose_does(
     """The system tests check the same expectations against Compose itself."""
     for name, value in compose_project.ENVIRONMENT.items():
         monkeypatch.setenv(name, value)
-    [job] = json.loads(cli("import", compose_project.write(tmp_path), "-o", "json").out)
-    assert {key: job["spec"][key] for key in compose_project.SPEC} == compose_project.SPEC
+    assert cli("import", compose_project.write(tmp_path), "--to", tmp_path / "out").code == 0
+    assert compose_project.read_spec(tmp_path / "out") == compose_project.SPEC
+
+
+def test_every_value_from_outside_the_file_becomes_a_secret(
+    cli: Any, write: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SHOP_SHELL", SECRET)
+    write(".env", f"SHOP_PW={SECRET}\n")
+    write("web.env", f"FILE={SECRET}\nPORT={SECRET}\n")
+    text = """
+services:
+  web:
+    image: a
+    env_file: web.env
+    environment:
+      SHOP_SHELL:
+      PART: a/${SHOP_NONE:-$SHOP_PW}
+      PORT: 8080
+      DEFAULT: ${SHOP_NONE:-1}${SHOP_PW:+2}$$SHOP_PW
+"""
+    done = cli("import", write("compose.yaml", text), "-o", "json")
+    spec = json.loads(done.out)[-1]["spec"]
+    assert spec["env"] == {"PORT": "8080", "DEFAULT": "12$SHOP_PW"}
+    assert set(spec["secrets"]) == {"FILE", "SHOP_SHELL", "PART"}
+    assert SECRET not in done.out + done.err
+
+
+@pytest.mark.parametrize("command", ["run --pw=$SHOP_PW", "[run, '${SHOP_NONE:-$SHOP_PW}']"])
+def test_command_with_a_value_from_outside_is_left_out(cli: Any, write: Any, command: str) -> None:
+    write(".env", f"SHOP_PW={SECRET}\n")
+    text = "services:\n  a:\n    image: a\n    environment: [SHOP_PW]\n    command: "
+    done = cli("import", write("compose.yaml", text + command))
+    assert done.code == 2 and "would store SHOP_PW unencrypted" in done.err
+    assert SECRET not in done.out + done.err
+    assert cli("import", write("compose.yaml", text + "sh -c 'run $$SHOP_PW'")).code == 0
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        (f"A=a${SECRET}", "a value in a.env refers to a variable that is not set"),
+        (f'A="{SECRET}', "line 1 of a.env has a quote that is never closed"),
+        (f'A="{SECRET}\\n"', "A has several lines"),
+        (f"A:{SECRET}=1", "cannot set the variable of its env_file"),
+    ],
+)
+def test_unusable_env_file_is_refused(cli: Any, write: Any, line: str, message: str) -> None:
+    write("a.env", line)
+    done = cli("import", write("compose.yaml", "services: {a: {image: a, env_file: a.env}}"))
+    assert done.code == 2 and message in done.err and SECRET not in done.err
 
 
 def test_value_of_a_secret_variable_stays_secret(cli: Any, write: Any) -> None:
