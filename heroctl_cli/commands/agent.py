@@ -43,12 +43,12 @@ def _parse_port_range(text: str) -> range:
     "--driver", "drivers", type=click.Choice(["podman", "docker", "process"]), multiple=True,
     default=["podman"], show_default=True, envvar="HEROCTL_DRIVER",
     help="What runs the jobs (HEROCTL_DRIVER). Repeat it to combine an engine with process, which "
-    "runs jobs without an image, all as one user.",
+    "runs jobs without an image.",
 )  # fmt: skip
 @click.option(
     "--job-user", envvar="HEROCTL_JOB_USER", metavar="USER",
-    help="The user that runs process jobs if the agent is root (HEROCTL_JOB_USER). The default is "
-    "nobody, but an existing data directory keeps its user.",
+    help="One user for all process jobs (HEROCTL_JOB_USER), which the data directory remembers. "
+    "Without it, an agent that is root gives each job a user id of its own.",
 )  # fmt: skip
 @click.option(
     "--data-dir", "directory", type=click.Path(path_type=Path), default="/var/lib/heroctl-agent",

@@ -78,8 +78,8 @@ class Agent:
             directory: Where the agent keeps its orders and its jobs' secrets.
             drivers: Some of `podman`, `docker` and `process`, with at most one engine.
             ports: The ports on which jobs are published.
-            job_user: The name or id of the user that runs process jobs. The default for root is
-                the user that `directory` was last used with, or `nobody` if it is new.
+            job_user: The name or id of one user for all process jobs, which `directory` remembers.
+                Without it, root gives each job a user id of its own.
 
         Raises:
             Busy: Another agent uses `directory`.
@@ -96,7 +96,7 @@ class Agent:
             by_kind = _build_drivers(drivers, machine, directory, job_user)
 
             def find_warnings() -> tuple[str, ...]:
-                return find_user_warnings(directory, job_user) if "process" in drivers else ()
+                return find_user_warnings(job_user) if "process" in drivers else ()
 
             session_id = compute_session_id(directory)
             pool = PortPool(ports)
@@ -165,7 +165,7 @@ def _build_drivers(
         # These directories hold secrets, and the one above them may have been created by the user.
         path = directory / (PROCESSES_DIRECTORY if name == "process" else "containers")
         if name == "process":
-            user = choose_job_user(directory, job_user, is_new=not path.exists())
+            user = choose_job_user(directory, job_user)
             drivers["process"] = ProcessDriver(path, user)
         else:
             drivers["container"] = ContainerDriver(name, machine, path)

@@ -1,14 +1,15 @@
-"""The user that runs process jobs, and the directories that belong to that user."""
+"""The users that run process jobs, and the directories that belong to them."""
 
 from __future__ import annotations
 
 import os
+import random
 import shutil
 import stat
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -19,10 +20,16 @@ from .interface import DriverError
 from .launcher import Credentials
 
 if sys.platform != "win32":
+    import grp
     import pwd
 
-DEFAULT_JOB_USER: Final = "nobody"
 _USER_FILE: Final = "job-user"
+# In that file, this name means that each job has its own id. An older agent takes it literally.
+_DEFAULT_USER: Final = "nobody"
+# Neither useradd, systemd nor a container engine assigns these ids. The first range is so wide that
+# two agents on one host choose different ones, but a user namespace usually has only the second.
+_JOB_IDS: Final = range(0x7000_0000, 0x7FFE_0000)
+_NAMESPACE_JOB_IDS: Final = range(60_706, 61_184)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +40,22 @@ class JobUser:
     ids: Credentials
     directory: Path
     home: str | None  # None unless the user owns it, which `nobody` does not
+    id_directory: Path | None = None  # has a file JOB@ID for each job, unless they share this user
+
+    def assign_to(self, job: str) -> JobUser:
+        """Return the user of `job`, and record its id if it is new. This is not thread-safe.
+
+        An id is never reused, because the files of a deleted job remain.
+        """
+        if self.id_directory is None:
+            return self
+        records = [path.name.partition("@") for path in self.id_directory.glob("*@*")]
+        ids = {name: int(number) for name, _, number in records if number.isdecimal()}
+        if (uid := ids.get(job)) is None:
+            uid = _choose_free_id(ids.values())
+            self.id_directory.mkdir(exist_ok=True)
+            write_atomic(self.id_directory / f"{job}@{uid}", b"")
+        return JobUser(str(uid), (uid, uid, [uid]), self.directory, None)
 
     def check_movable(self, volumes: Iterable[Path]) -> None:
         """Raise FileFault if `hand_over` would have to copy a volume to another file system."""
@@ -59,19 +82,25 @@ class JobUser:
         target = path.resolve()
         (uid, gid, _) = self.ids
         target.mkdir(exist_ok=True)
-        if target.stat().st_uid != uid:
+        if (previous_uid := target.stat().st_uid) != uid:
             target.chmod(0o700)
             # The top comes last, so that an interrupted change is repeated.
             for _parent, directories, files, fd in os.fwalk(target, topdown=False):
                 for entry in (*directories, *files):
-                    os.chown(entry, uid, gid, dir_fd=fd, follow_symlinks=False)
+                    status = os.lstat(entry, dir_fd=fd)
+                    # A hard link to another user's file may lead out of the directory.
+                    is_linked = status.st_nlink > 1 and not stat.S_ISDIR(status.st_mode)
+                    if not is_linked or status.st_uid == previous_uid:
+                        os.chown(entry, uid, gid, dir_fd=fd, follow_symlinks=False)
             if any(target.iterdir()):
                 os.sync()  # A power failure could otherwise keep only the new owner of the top.
             os.chown(target, uid, gid)
 
 
-def choose_job_user(data_dir: Path, requested: str | None, *, is_new: bool) -> JobUser | None:
+def choose_job_user(data_dir: Path, requested: str | None) -> JobUser | None:
     """Return the user of the jobs, or None for the agent's own. `data_dir` remembers the choice.
+
+    Unless a user was ever requested, root gets one that assigns each job an id of its own.
 
     Raises:
         UsageError: The user does not exist, or the agent cannot switch to it.
@@ -80,27 +109,40 @@ def choose_job_user(data_dir: Path, requested: str | None, *, is_new: bool) -> J
     own_uid = os.geteuid()
     file = data_dir / _USER_FILE
     stored = file.read_text().strip() if file.exists() else None
-    name = requested
-    if name is None and own_uid == 0:
-        name = stored or (DEFAULT_JOB_USER if is_new else None)
-    if name is None:
+    if requested is None and own_uid != 0:
         return None
+    name = requested or stored or _DEFAULT_USER
     # An agent in a container may have an id without a name.
     user = None if name == str(own_uid) else _look_up(name, data_dir)
+    if user is not None and name == _DEFAULT_USER:
+        if requested:
+            name = str(user.ids[0])
+        else:
+            user = replace(user, id_directory=data_dir / "job-ids")
     if own_uid == 0 and name != stored:
         write_atomic(file, f"{name}\n".encode())
     return user
 
 
-def find_user_warnings(data_dir: Path, requested: str | None) -> tuple[str, ...]:
-    """Return a warning if jobs can control the machine or the cluster, unless that was chosen."""
-    if os.geteuid() == 0 and not (data_dir / _USER_FILE).exists():
-        return ("its process jobs run as root; start the agent with --job-user USER",)
+def find_user_warnings(requested: str | None) -> tuple[str, ...]:
+    """Return a warning if jobs can control the cluster, unless that was chosen."""
     if os.geteuid() != 0 and requested is None and _shares_user_with_node():
         return (
             "its process jobs can control the cluster; run the agent and the node as two users",
         )
     return ()
+
+
+def _choose_free_id(assigned: Collection[int]) -> int:
+    """Return an id that no job, user or group has."""
+    taken = {*assigned, *(user.pw_uid for user in pwd.getpwall())}
+    taken.update(group.gr_gid for group in grp.getgrall())
+    id_map = read_proc("self/uid_map")
+    ids = _JOB_IDS if id_map is None or str(2**32 - 1) in id_map else _NAMESPACE_JOB_IDS
+    for uid in random.SystemRandom().sample(ids, min(len(taken) + 1, len(ids))):
+        if uid not in taken:
+            return uid
+    raise DriverError("no user id is left for the job; start the agent with --job-user nobody")
 
 
 def _look_up(name: str, data_dir: Path) -> JobUser | None:

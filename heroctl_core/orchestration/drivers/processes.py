@@ -1,4 +1,4 @@
-"""Run jobs as plain processes, which all have the same user.
+"""Run jobs as plain processes.
 
 Each instance has a directory. It counts as running while its processes hold the file lock that they
 inherited, so a process id that was reused after a reboot is never mistaken for it.
@@ -48,7 +48,7 @@ _LAUNCHER_COMMAND: Final = (os.path.realpath(find_interpreter()), "-Xutf8", "-IS
 class ProcessDriver:
     """A driver that keeps its instances and volumes in `directory`, which nothing else may use.
 
-    With a `user`, the work directories and volumes in it are links to that user's directory.
+    With a `user`, the work directories and volumes in it are links into that user's directory.
     """
 
     def __init__(self, directory: Path, user: JobUser | None = None) -> None:
@@ -80,7 +80,7 @@ class ProcessDriver:
         env |= {variable: str(path) for variable, path in self._list_volumes(config)}
         env |= config.build_environment(config.host_ports)
         env |= decode_secret_variables(config, secrets)
-        self._provide(directory / "work", f"work-{config.name}")
+        _provide(directory / "work", f"work-{config.name}", self._assign_user(config))
         self._store(config, env)
 
     def recreate(self, config: InstanceConfig) -> None:
@@ -95,14 +95,15 @@ class ProcessDriver:
         spec = config.version.spec
         directory = self._directory / config.name
         env = _read_environment(directory / "env")
+        user = self._assign_user(config)
         for variable, path in self._list_volumes(config):
-            location = self._provide(path, f"volume-{path.name}")
+            location = _provide(path, f"volume-{path.name}", user)
             if variable not in {*spec.env, *spec.secrets}:
                 env[variable] = location
-        work = self._provide(directory / "work", f"work-{config.name}")
-        if self._user is not None:
-            env.setdefault("HOME", self._user.home or work)
-        arguments = (list(spec.command), env, work, self._user and self._user.ids)
+        work = _provide(directory / "work", f"work-{config.name}", user)
+        if user is not None:  # A program cannot look these up for an id that has no name.
+            env = {"HOME": user.home or work, "USER": user.name} | env
+        arguments = (list(spec.command), env, work, user and user.ids)
         child = self._start_launcher(directory)
         assert child.stdin is not None and child.stdout is not None
         with child.stdout:
@@ -111,9 +112,9 @@ class ProcessDriver:
             failure = child.stdout.read().decode(errors="replace")
         if failure:
             child.wait()
-            if self._user is not None:
+            if user is not None:
                 failure += (
-                    f" (as the user {self._user.name}, who must be able to reach this path; "
+                    f" (as the user {user.name}, who must be able to reach this path; "
                     "see the agent's --job-user and --data-dir)"
                 )
             raise DriverError(f"cannot start the command: {failure}")
@@ -162,14 +163,9 @@ class ProcessDriver:
             variable = "VOLUME_" + volume.name.upper().replace("-", "_").replace(".", "_")
             yield variable, self._directory / "volumes" / config.get_volume_name(volume.name)
 
-    def _provide(self, path: Path, name: str) -> str:
-        """Create a work directory or volume, and return the path at which the job finds it."""
-        path.parent.mkdir(exist_ok=True)
-        if self._user is not None:
-            self._user.hand_over(path, name)
-        path = path.resolve() if path.is_symlink() else path
-        path.mkdir(exist_ok=True)
-        return str(path)
+    def _assign_user(self, config: InstanceConfig) -> JobUser | None:
+        with self._lock:
+            return self._user and self._user.assign_to(config.job)
 
     def _start_launcher(self, directory: Path) -> subprocess.Popen[bytes]:
         """Start the launcher's interpreter, which holds the instance's lock from then on."""
@@ -236,6 +232,16 @@ class ProcessDriver:
             # A child that another thread is starting could otherwise hold the lock until its exec.
             fcntl.flock(lock, fcntl.LOCK_UN)
         return Instance(config, False, started_s, _read_number(directory / "exit"))
+
+
+def _provide(path: Path, name: str, user: JobUser | None) -> str:
+    """Create a work directory or volume, and return the path at which the job finds it."""
+    path.parent.mkdir(exist_ok=True)
+    if user is not None:
+        user.hand_over(path, name)
+    path = path.resolve() if path.is_symlink() else path
+    path.mkdir(exist_ok=True)
+    return str(path)
 
 
 def _find_ordering_launcher(directory: Path) -> int | None:

@@ -78,8 +78,7 @@ def test_upgrade_restarts_no_job(tmp_path: Path, release: str, order: tuple[str,
         wait(lambda: is_ready(client), TIMEOUT_S)
         token = enroll_machine(client, "m1", address="127.0.0.1")
         env = {"HEROCTL_ADDR": f"http://127.0.0.1:{api_port}", "HEROCTL_TOKEN": token}
-        if release != "0.6.0":  # Its data directory keeps the agent's user without being told.
-            env["HEROCTL_JOB_USER"] = str(os.geteuid())
+        env["HEROCTL_JOB_USER"] = str(os.geteuid())
         processes["agent"] = start_installed(stack, old, "agent", *commands["agent"], **env)
         deploy("web", "1")
         deploy("other", "1")

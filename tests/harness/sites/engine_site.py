@@ -71,6 +71,8 @@ class EngineSite:
         env = os.environ | self.agent_env
         if is_released:
             env["PYTHONPATH"] = os.environ["TEST_RELEASE"]
+        else:
+            command.append("--job-user=root")  # No other user can enter the test's directory.
         with self.log.open("ab") as log:
             self.agent = subprocess.Popen(command, env=env, stdout=log, stderr=log)
         self.is_released = is_released

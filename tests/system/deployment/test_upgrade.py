@@ -59,7 +59,7 @@ def test_upgrade_with_a_rollback_loses_nothing_and_restarts_no_job(tmp_path: Pat
             check_new_features(site)
 
         alerts = {alert.name for alert in site.client.alerts.list()}
-        assert alerts <= {"key_not_copied", "agent_warning"}  # The jobs still run as root.
+        assert alerts <= {"key_not_copied"}
         site.stop("clients")  # It fails if a write has failed, or the lock was ever lost.
         acknowledged = stop_calls_and_check_nodes(site)
 
