@@ -70,8 +70,6 @@ def _check_permission(
     kind, name = _split_resource(resource)
     with connection.connect(addr) as client:
         decision = connection.allow_stale_reads(client).can(token, action, kind, name)
-    for warning in decision.get("warnings", ()):
-        output.warn(warning)
     verdict = "yes" if decision["allowed"] else "no"
     output.print_result(decision, text=lambda: output.print_line(f"{verdict}: {decision['why']}"))
     if not decision["allowed"]:

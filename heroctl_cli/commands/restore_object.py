@@ -144,6 +144,8 @@ def _load_selected_objects_from_archive(
     from heroctl_core.recovery.planning.content import open_diff_side  # This import is slow.
     from heroctl_core.recovery.planning.objects import EVERY_OBJECT, select_documents
 
+    from ..documents.applying import RESTORED_META
+
     machine = local.resolve_local_machine(None, key_files)
     keys = machine.load_keys()
     with (
@@ -168,4 +170,7 @@ def _load_selected_objects_from_archive(
     bodies = {
         (body["kind"], body["name"]): body for matches in selected.values() for body in matches
     }
+    for (kind, _), body in bodies.items():
+        if kind == "policy":
+            body["meta"] = RESTORED_META
     return [ResourceDocument(source, kind, name, body) for (kind, name), body in bodies.items()]

@@ -13,10 +13,13 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core import Client, limits, released_messages
+from heroctl_core.base.clock import rfc3339, to_unix_ms
+from heroctl_core.base.formatting import quote_last_argument, shell_quote
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ArchiveError, CommandRejected, HeroctlError
 from heroctl_core.kinds import TRANSACTIONAL_KINDS
 from heroctl_core.toolkit.jobs import JobStatus, is_run_by_heroctl
+from heroctl_core.toolkit.values import list_pattern_warnings
 
 from ..cluster.job_status import RESTART_VARIABLE
 from ..cluster.rows import BatchReadResult, ProgressCallback, RowKey, ignore_progress, read_rows
@@ -29,6 +32,8 @@ from .records import SetRecord, SetRecordUpdater
 if TYPE_CHECKING:
     from heroctl_core.responses.common import WrittenJson
 
+# In a policy with this `meta`, a node accepts deny patterns that it would refuse in a new one.
+RESTORED_META: Final = {"restored": True}
 # The rows of one transaction span at most this many parts of the set's record.
 _RECORD_PARTS_PER_TRANSACTION: Final = 2
 
@@ -93,6 +98,8 @@ def _plan_write_for_document(rows: BatchReadResult, document: ResourceDocument) 
         step = plan_step(_keep_restart_time(document, current), current)
         if step.action == "unchanged" and current and _has_failed_rollout(current):
             return replace(step, action="change", reason="its failed rollout is tried again")
+        if step.action == "unchanged" and current and _has_deny_mistake(document, current):
+            return replace(step, action="change")  # The node then refuses it, and explains why.
         return step
     except ArchiveError:
         return PlanStep(
@@ -104,6 +111,12 @@ def _plan_write_for_document(rows: BatchReadResult, document: ResourceDocument) 
         return PlanStep(
             "change", *key, document=document, reason="no read permission, so it is always written"
         )
+
+
+def _has_deny_mistake(document: ResourceDocument, row: Mapping[str, Any]) -> bool:
+    if document.kind != "policy" or document.body.get("meta") == RESTORED_META:
+        return False
+    return bool(list_pattern_warnings(document.name, row["rules"]))
 
 
 def _has_failed_rollout(row: Mapping[str, Any]) -> bool:
@@ -145,6 +158,34 @@ def validate_plan(
     writes = select_write_steps(steps)
     record_steps = SetRecordUpdater(record, steps).build_validation_steps(writes) if record else []
     checks.validate_steps(client, [*writes, *record_steps], on_progress)
+
+
+def reject_revived_tokens(client: Client, steps: Sequence[PlanStep]) -> None:
+    """Raise Conflict if a validated plan would make an expired token valid again."""
+    revived = [step for step in steps if _changes_expiry_of_expired_token(client, step)]
+    if revived:
+        commands = " && ".join(_format_extend_command(s.document) for s in revived if s.document)
+        raise CommandRejected(
+            "conflict",
+            "\n".join(
+                f"{s.location}: it has expired, and apply does not revive it" for s in revived
+            ),
+            hint=f"remove the document, or make the token valid again: {commands}",
+        )
+
+
+def _changes_expiry_of_expired_token(client: Client, step: PlanStep) -> bool:
+    if step.kind != "token" or "expires" not in step.fields:
+        return False
+    # The node decides, because this machine's clock may be wrong. Any question will do.
+    decision = TypedApi(client).can(step.name, "read", "acl", step.name)
+    return decision["why"] == released_messages.TOKEN_EXPIRED
+
+
+def _format_extend_command(token: ResourceDocument) -> str:
+    expires = token.body.get("expires") or "never"
+    when = shell_quote(expires if isinstance(expires, str) else rfc3339(to_unix_ms(expires)))
+    return f"heroctl acl token extend --expires {when} {quote_last_argument(token.name)}"
 
 
 def confirm_unchanged(client: Client, steps: Sequence[PlanStep]) -> None:

@@ -9,22 +9,24 @@ with the next transaction, or at the end.
 A label would not work, because only jobs and nodes have labels, and a label can be copied along
 with a document. Helm tracks its releases with a similar record. The set's name is never derived
 from the directory, because two repositories that both have a `deploy/` would delete each other's
-rows. A row that cannot be pruned stays in the record and appears in every plan. If it were reported
+rows. A row that cannot be pruned stays in the record and fails every run. If it were reported
 only once, it could outlive its document forever.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache
 
 from heroctl_core import Client
-from heroctl_core.base.formatting import format_count
-from heroctl_core.errors import RecoveryError, UsageError
+from heroctl_core.base.formatting import format_count, quote_last_argument
+from heroctl_core.errors import CommandRejected, RecoveryError, UsageError
+from heroctl_core.kinds import KINDS
 
 from ..cluster.rows import read_rows
-from .plan import PlanStep
+from .plan import PlanStep, sort_by_dependency
 from .records import SetRecord, read_resources_managed_by_other_sets
 
 
@@ -52,17 +54,19 @@ def add_prune_steps(
         if row is None:
             continue
         revision = row["meta"]["revision"]
+        is_modified = revision != rows[kind, name]
+        if is_modified and ((kind, name), revision) in get_other_sets_rows():
+            continue
         if unread:
             yield PlanStep(
                 "keep", kind, name, revision, reason=f"it may be in {unread[0]}, which was not read"
             )
-        elif revision == rows[kind, name]:
-            yield PlanStep("delete", kind, name, revision, reason="no longer in the applied files")
-        elif ((kind, name), revision) not in get_other_sets_rows():
+        elif is_modified:
             # The row stays in the record and is reported every time. Otherwise anyone who can write
             # a row could exempt it from all later pruning.
-            why = "modified outside this set: delete it manually if it is no longer needed"
-            yield PlanStep("keep", kind, name, revision, reason=why)
+            yield PlanStep("keep", kind, name, revision, reason="modified outside this set")
+        else:
+            yield PlanStep("delete", kind, name, revision, reason="no longer in the applied files")
 
 
 def reject_unrelated_directory(record: SetRecord, steps: Sequence[PlanStep]) -> None:
@@ -82,15 +86,43 @@ def reject_unrelated_directory(record: SetRecord, steps: Sequence[PlanStep]) -> 
         )
 
 
-def check_pruning_was_not_blocked(
-    record: SetRecord, steps: Sequence[PlanStep], unread: Sequence[str]
-) -> None:
-    """Raise RecoveryError if only the skipped files in `unread` have prevented a deletion."""
-    rows = record.rows
-    kept = [s for s in steps if s.action == "keep" and s.expect == rows[s.kind, s.name]]
-    if kept:
-        raise RecoveryError(
-            f"the documents were applied, but {format_count(len(kept), 'resource')} could not be "
-            f"pruned, because documents may be missing from: {', '.join(unread)}",
-            hint="repair or remove those paths, then run apply again",
-        )
+def check_nothing_was_kept(steps: Sequence[PlanStep], unread: Sequence[str]) -> None:
+    """Raise RecoveryError if a resource of the set has no document, but was not deleted.
+
+    `unread` names the skipped files.
+    """
+    kept = [step for step in steps if step.action == "keep"]
+    if not kept:
+        return
+    if unread:
+        reason = f"documents may be missing from: {', '.join(unread)}"
+        advice = "repair or remove those paths and run apply again"
+    else:
+        reason = "of changes outside this set"
+        advice = "add the documents again"
+    raise RecoveryError(
+        f"the documents were applied, but {format_count(len(kept), 'resource')} could not be "
+        f"pruned, because {reason}",
+        hint=f"{advice}, or delete what was kept: {_format_delete_commands(kept)}",
+    )
+
+
+@contextmanager
+def advise_on_conflicts(steps: Sequence[PlanStep]) -> Iterator[None]:
+    """Name the kept resources if a plan is refused, because they may use one that is deleted."""
+    try:
+        yield
+    except CommandRejected as error:
+        kept = [step for step in steps if step.action == "keep"]
+        if error.reason == "conflict" and kept and any(s.action == "delete" for s in steps):
+            commands = _format_delete_commands(kept)
+            error.hint = f"first delete what was modified outside this set: {commands}"
+        raise
+
+
+def _format_delete_commands(kept: Sequence[PlanStep]) -> str:
+    return " && ".join(
+        f"heroctl {'acl ' if KINDS[step.kind].resource == 'acl' else ''}{step.kind} delete --yes "
+        f"{quote_last_argument(step.name)}"
+        for step in sort_by_dependency([replace(step, action="delete") for step in kept])
+    )

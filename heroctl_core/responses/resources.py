@@ -112,7 +112,6 @@ class DecisionJson(TypedDict):
     role: str | None
     policy: str | None
     rule: int | None
-    warnings: NotRequired[list[str]]
 
 
 class TokenDecisionJson(DecisionJson):
@@ -121,7 +120,6 @@ class TokenDecisionJson(DecisionJson):
 
 class CheckJson(TypedDict):
     items: list[RefusalJson]
-    warnings: NotRequired[list[str]]
 
 
 class ReadJson(TypedDict, Generic[T]):

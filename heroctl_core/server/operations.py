@@ -35,7 +35,6 @@ from ..responses.resources import CheckJson, ReadJson
 from ..state.commands import Command, Expectation
 from ..state.machine import Row, StateMachine, View
 from ..state.outcome import Outcome, Stamp
-from ..values.deny_patterns import list_pattern_warnings
 from . import documents, pages, series, wire
 from .declaration import operation
 from .node_interface import ApiNode
@@ -272,20 +271,13 @@ def check_operations(
         view, _select_affected_rows(view, allowed), node.acl._time_ms()
     )
     refused = {}
-    warnings: list[str] = []
     # Ingress deletions come first, because another route may replace them in the same transaction.
     for item in sorted(items, key=lambda each: (each.action, each.kind) != ("delete", "ingress")):
         try:
             _apply_operation_in_dry_run(dry_run, actor, item)
         except HeroctlError as error:
             refused[item.number] = _build_rejection_document(error, call)
-        else:
-            if (item.action, item.kind) == ("put", "policy"):
-                warnings += list_pattern_warnings(item.name, item.call.body["rules"])
-    result: CheckJson = {
-        "items": [{"operation": number, **refused[number]} for number in sorted(refused)]
-    }
-    return {**result, "warnings": warnings} if warnings else result
+    return {"items": [{"operation": number, **refused[number]} for number in sorted(refused)]}
 
 
 def _is_operation_permitted(actor: Actor, item: BatchOperation) -> bool:

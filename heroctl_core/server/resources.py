@@ -32,7 +32,6 @@ from ..responses.resources import (
     TokenWrittenJson,
 )
 from ..state.commands import Command
-from ..values.deny_patterns import list_pattern_warnings
 from . import documents
 from .declaration import IGNORED, Document, Handler, operation
 from .node_interface import ApiNode
@@ -161,13 +160,13 @@ def put_policy(
     node: ApiNode, actor: Actor, name: str, expect: int | None, call: ApiCall, *, rules: _Rules
 ) -> WrittenJson:
     """Create or update a policy."""
-    written = node.acl.put_policy(
-        name, rules, expect=expect, request_id=call.request_id, actor=actor
-    )
-    warnings = list_pattern_warnings(name, rules)
+    # `snapshot restore-object` marks its documents in `meta`, which older nodes ignore.
+    is_restored = call.body.get("meta") == {"restored": True}
+    put = node.acl.policies._restore if is_restored else node.acl.policies.put
+    written = put(name, rules, expect=expect, request_id=call.request_id, actor=actor)
     if name == ANONYMOUS:
-        return {**written.to_json(), "warnings": [*node.acl.warnings(), *warnings]}
-    return {**written.to_json(), "warnings": warnings} if warnings else written.to_json()
+        return {**written.to_json(), "warnings": [*node.acl.warnings()]}
+    return written.to_json()
 
 
 @_declare_resource_routes(RoleJson)
@@ -371,10 +370,7 @@ _CAN_QUERY: Final = {"token": Query("the name of the token to check"), **_WHO_QU
 def check_token_permission(node: ApiNode, actor: Actor, call: ApiCall) -> DecisionJson:
     """Check whether a token may perform an action, and return the decision with its reason."""
     query: Json = {key: value or "" for key, value in read_query(_CAN_QUERY, call).items()}
-    decision = node.acl.can(**query, actor=actor).to_json()
-    if warnings := node.acl._list_pattern_warnings(query["token"], actor):
-        decision["warnings"] = warnings
-    return decision
+    return node.acl.can(**query, actor=actor).to_json()
 
 
 @operation("GET /v1/acl/who", permission="read on acl", query=_WHO_QUERY)

@@ -128,6 +128,7 @@ class Status:
     state_limit_bytes: int | None = None
     memory_needed_bytes: int | None = None
     memory_limit_bytes: int | None = None
+    _deny_mistakes: tuple[str, ...] = ()  # Stored deny rules that probably match nothing.
     _metric_point: RecoveryPoint | None = None  # See `Protection.metric_point`.
 
     @property
@@ -304,6 +305,7 @@ class Status:
                     self.tls.warnings if self.tls else (), "operator", actor
                 ),
                 *_hide_warnings_unless_permitted(self.exposed, "acl", actor, ANONYMOUS),
+                *_hide_warnings_unless_permitted(self._deny_mistakes, "acl", actor),
                 *_hide_warnings_unless_permitted(self.backup, "backup", actor),
                 *_hide_warnings_unless_permitted(failed_channels, "operator", actor, "alerts"),
             ],

@@ -1,7 +1,7 @@
 """Find deny rules whose name pattern cannot match what its author probably meant.
 
-Such a rule protects nothing, and nothing else reveals that. Most of these patterns are valid names,
-so they cause a warning, and the policy is accepted.
+Such a rule protects nothing, and nothing else reveals that. A put therefore refuses it. A stored
+policy may still have one, because its meaning must not change, so the status names it.
 """
 
 from __future__ import annotations

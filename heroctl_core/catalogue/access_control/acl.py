@@ -12,6 +12,8 @@ from hashlib import sha256
 from typing import Final
 
 from ... import limits
+from ...base.codec import unpack
+from ...base.formatting import quote_last_argument
 from ...base.hidden_values import hide
 from ...base.quoting import as_text
 from ...base.redaction import HIDDEN
@@ -20,7 +22,7 @@ from ...base.token_text import TOKEN_PATTERN
 from ...errors import CommandRejected, NoLeader, TooLarge, UsageError
 from ...state.permissions import ACTIONS, POLICY_PREFIX, RESOURCES, ROLE_PREFIX, TOKEN_PREFIX
 from ...values.deny_patterns import list_pattern_warnings
-from ...values.permissions import Decision, Policy, Rule, Token, TokenWritten
+from ...values.permissions import Decision, Policy, Token, TokenWritten
 from ..reads import LOCAL, Consistency, Fields, StateReader, check_type, document_read
 from ..values import invalid_input
 from ..writes import CommandWriter
@@ -61,6 +63,7 @@ class Acl(Service):
         self._reader = reader
         self._time_ms = time_ms
         self._revocations = RevocationGuard(reader, self._look_up_actor, time_ms)
+        self._deny_mistakes: tuple[int | None, tuple[str, ...]] = (None, ())  # By `_version`.
         self.policies = Policies(writer, reader)
         self.put_policy = self.policies.put
         self.get_policy = self.policies.get
@@ -261,7 +264,7 @@ class Acl(Service):
         _validate_permission_query(action, resource, name)
         if token == ANONYMOUS:
             policy = self.get_policy(ANONYMOUS, consistency=consistency, actor=actor)
-            return Actor(ANONYMOUS, (policy,)).decide(action, resource, name)
+            return self._decide(Actor(ANONYMOUS, (policy,)), action, resource, name)
         stored_token = self.get_token(token, consistency=consistency, actor=actor)
         decision = self._evaluate_token_permission(stored_token, action, resource, name)
         return _redact_decision(decision, actor)
@@ -304,30 +307,30 @@ class Acl(Service):
         if (anonymous_actor := self.anonymous()) is not None and actor.may(
             "read", "acl", ANONYMOUS
         ):
-            decisions[ANONYMOUS] = anonymous_actor.decide(action, resource, name)
+            decisions[ANONYMOUS] = self._decide(anonymous_actor, action, resource, name)
         return {
             token: _redact_decision(decision, actor)
             for token, decision in decisions.items()
             if decision.allowed
         }
 
-    def _list_pattern_warnings(self, token: str, actor: Actor) -> list[str]:
-        """Return the warnings about a token's deny rules, as far as `actor` may read them."""
-        grants: Fields = {"policies": [ANONYMOUS]}
-        if token != ANONYMOUS:
-            stored = self.get_token(token, consistency="stale", actor=actor)
-            roles = [role for role in stored.roles if actor.may_see("acl", role)]
-            grants = {"policies": stored.policies, "roles": roles}
-        try:
-            policies = self._collect_token_policies(grants)
-        except CommandRejected:
-            return []  # A token with too many rules, or one that was just deleted, may do nothing.
-        return [
-            warning
-            for policy in policies
-            if actor.may_see("acl", policy.name)
-            for warning in list_pattern_warnings(policy.name, map(Rule.to_json, policy.rules))
-        ]
+    def _list_deny_mistakes(self) -> tuple[str, ...]:
+        """Describe the stored deny rules that probably protect nothing. Never blocks."""
+        version = self._version
+        if self._deny_mistakes[0] != version:
+            rows = self._reader._replicator.machine.copy_rows("acl")
+            policies = {
+                key.removeprefix(POLICY_PREFIX): unpack(row)["rules"]
+                for key, row in rows.items()
+                if key.startswith(POLICY_PREFIX) and b"deny" in row
+            }
+            mistakes = tuple(
+                f"{warning}: heroctl acl policy edit {quote_last_argument(name)}"
+                for name in sorted(policies)
+                for warning in list_pattern_warnings(name, policies[name])
+            )
+            self._deny_mistakes = version, mistakes
+        return self._deny_mistakes[1]
 
     def _list_distinct_actors(self) -> list[Actor]:
         """Return one actor for each combination of grants that a token has in the local state."""
@@ -348,10 +351,23 @@ class Acl(Service):
             return Decision(allowed=False, expired=True)
         by_role = {role: self._read_role(role)["policies"] for role in token.roles}
         policies = self._collect_token_policies({"policies": token.policies, "roles": token.roles})
-        decision = Actor(token.name, tuple(policies)).decide(action, resource, name)
+        decision = self._decide(Actor(token.name, tuple(policies)), action, resource, name)
         if decision.policy is None or decision.policy in token.policies:
             return decision
         return replace(decision, role=next(r for r in by_role if decision.policy in by_role[r]))
+
+    def _decide(self, holder: Actor, action: str, resource: str, name: str) -> Decision:
+        """Evaluate the policies of `holder`, including the secrets that `run` lets it read."""
+        decision = holder.decide(action, resource, name)
+        is_undecided_secret = decision.policy is None and (action, resource) == ("read", "secret")
+        if not is_undecided_secret or not holder.may_some("run", "node"):
+            return decision
+        from .allocations import find_machine_using_secret  # This import is slow.
+
+        fields = self._reader.find("secrets", name, "stale")
+        view = self._reader.view("stale")
+        machine = fields and find_machine_using_secret(holder, view, name, fields, fields)
+        return holder.decide("run", "node", machine) if machine else decision
 
     def _collect_token_policies(self, fields: Fields) -> list[Policy]:
         """Return the policies of a token, including those of its roles, without duplicates."""

@@ -40,8 +40,10 @@ def check_reserved_setting(actor: Actor, action: str, name: str) -> None:
             raise actor.build_denial(f"write setting {name}: that needs run on node {machine}")
 
 
-def may_read_for_job(actor: Actor, view: View, name: str, current: Fields, wanted: Fields) -> bool:
-    """Return whether a job on one of the actor's nodes may use one version of the secret `name`.
+def find_machine_using_secret(
+    actor: Actor, view: View, name: str, current: Fields, wanted: Fields
+) -> str | None:
+    """Return a machine of the actor whose job may use a version of the secret `name`, or None.
 
     `current` holds the fields of the secret's current version, and `wanted` those of the requested
     one. Both must be shared with the job, and an earlier version must be the allocated one.
@@ -49,18 +51,15 @@ def may_read_for_job(actor: Actor, view: View, name: str, current: Fields, wante
     for job, allocation in _iter_orders_that_mention(view, name):
         if not all(is_shared_with_job(fields["metadata"], job) for fields in (current, wanted)):
             continue
-        digests = {
-            digest
-            for machine, digest in allocation.machines.items()
-            if digest and not allocation.keeps(machine) and actor.may("run", "node", machine)
-        }
-        if digests and allocation.stable is not None:
-            digests.add(allocation.stable)  # A rollback may return to it at any time.
-        for digest in digests:
-            stamp = allocation.versions[digest].secrets.get(name)
-            if stamp is not None and wanted["version"] in (current["version"], stamp.version):
-                return True
-    return False
+        for machine, digest in allocation.machines.items():
+            if not digest or allocation.keeps(machine) or not actor.may("run", "node", machine):
+                continue
+            # A rollback may return to the stable version at any time.
+            for used in filter(None, (digest, allocation.stable)):
+                stamp = allocation.versions[used].secrets.get(name)
+                if stamp is not None and wanted["version"] in (current["version"], stamp.version):
+                    return machine
+    return None
 
 
 def _iter_orders_that_mention(view: View, text: str) -> Iterator[tuple[str, Allocation]]:

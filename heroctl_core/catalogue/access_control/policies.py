@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, cast
+from typing import Any, Final
 
+from ... import limits
 from ...base.formatting import describe_type
 from ...base.quoting import as_text
+from ...errors import CommandRejected
 from ...state.acl_commands import DeletePolicy, DeleteRole, PutPolicy, PutRole
 from ...state.commands import Command
 from ...state.names import find_name_error
 from ...state.permissions import ACTIONS
-from ...values.deny_patterns import list_pattern_warnings
+from ...values.deny_patterns import find_pattern_mistake
 from ...values.permissions import Policy, Rule, parse_stored_rules
 from ...values.permissions import Role as Role
 from ...values.rows import Written
@@ -33,8 +34,6 @@ _ACTIONS: Final = {  # The resource types whose actions differ from the default.
     "snapshot": frozenset({"*", "read", "restore", "save"}),
 }
 _RULE_FIELDS: Final = _REQUIRED_FIELDS | {"effect"}
-
-log = logging.getLogger("heroctl.acl")
 
 
 class AclResource(Resource[V]):
@@ -70,13 +69,10 @@ class Policies(AclResource[Policy], kind="policy"):
         Raises:
             Invalid: An argument is not valid.
         """
-        check_new_name("policy", name)
-        validate_expected_revision(expect)
-        if isinstance(rules, str | bytes | Mapping) or not isinstance(rules, Iterable):
-            raise invalid_input(f"rules of policy {name} must be a list")
-        field = f"policy {name}, rule"
-        checked = [_normalize_rule(f"{field} {i}", rule) for i, rule in enumerate(rules, 1)]
-        return PutPolicy(name, checked, expect)
+        command = _build_put_policy(name, rules, expect)
+        for number, rule in enumerate(command.rules, 1):
+            _check_deny_pattern(f"policy {name}, rule {number}", rule)
+        return command
 
     @document_write
     def put(
@@ -88,9 +84,7 @@ class Policies(AclResource[Policy], kind="policy"):
         request_id: bytes | str | None = None,
         actor: Actor = OPERATOR,
     ) -> Written:
-        """Create or replace a policy.
-
-        A warning is logged for each deny rule whose pattern probably matches nothing.
+        """Create or replace a policy. A deny pattern such as `pay-*,hr-*` raises Invalid.
 
         Args:
             name: The name of the policy.
@@ -103,12 +97,20 @@ class Policies(AclResource[Policy], kind="policy"):
             The revision of the write.
         """
         check_permission(actor, "write", "acl", as_text(name))
-        command = self.put_command(name, rules, expect=expect)
-        written = self._write(command, actor, request_id)
-        if not self._writer.is_dry_run:
-            for warning in list_pattern_warnings(name, cast("PutPolicy", command).rules):
-                log.warning("%s", warning)
-        return written
+        return self._write(self.put_command(name, rules, expect=expect), actor, request_id)
+
+    def _restore(
+        self,
+        name: str,
+        rules: Iterable[Mapping[str, Any]],
+        *,
+        expect: int | None,
+        request_id: bytes | str | None,
+        actor: Actor,
+    ) -> Written:
+        """Write a policy from a backup as it was stored, whatever its deny patterns are."""
+        check_permission(actor, "write", "acl", name)
+        return self._write(_build_put_policy(name, rules, expect), actor, request_id)
 
     def _build_value(self, name: str, fields: Fields) -> Policy:
         """Build the policy called `name` from the decoded `fields` of its row."""
@@ -183,6 +185,33 @@ def validate_name_list(field: str, given: Iterable[str]) -> list[str]:
         if (problem := find_name_error(name)) is not None:
             raise invalid_input(f"{field}: {as_text(name)[:40]!r} {problem}")
     return result
+
+
+def _build_put_policy(
+    name: str, rules: Iterable[Rule | Mapping[str, Any]], expect: int | None
+) -> PutPolicy:
+    check_new_name("policy", name)
+    validate_expected_revision(expect)
+    if isinstance(rules, str | bytes | Mapping) or not isinstance(rules, Iterable):
+        raise invalid_input(f"rules of policy {name} must be a list")
+    field = f"policy {name}, rule"
+    checked = [_normalize_rule(f"{field} {i}", rule) for i, rule in enumerate(rules, 1)]
+    return PutPolicy(name, checked, expect)
+
+
+def _check_deny_pattern(field: str, rule: Mapping[str, Any]) -> None:
+    """Reject a deny rule whose pattern cannot match what its author probably meant."""
+    pattern = rule["name"]
+    if rule["effect"] != "deny" or not isinstance(pattern, str):
+        return
+    if len(pattern) > limits.NAME_BYTES:
+        return  # The state machine rejects it, and searching it would be slow.
+    if mistake := find_pattern_mistake(as_text(rule["resource"]), pattern):
+        raise CommandRejected(
+            "invalid",
+            f"{field} would deny nothing with {pattern!r}: {mistake}",
+            hint="if a name really has such a character, write ? in its place",
+        )
 
 
 def _normalize_rule(field: str, rule: Rule | Mapping[str, Any]) -> dict[str, Any]:

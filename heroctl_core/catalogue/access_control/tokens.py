@@ -15,8 +15,9 @@ from collections.abc import Callable, Iterable, Mapping
 from hashlib import sha256
 from itertools import islice
 from operator import itemgetter
-from typing import Final
+from typing import Any, Final
 
+from ... import limits
 from ...base.cancellation import iter_cancellable
 from ...base.codec import unpack
 from ...base.coroutines import evaluate_filter_result
@@ -27,7 +28,7 @@ from ...state.acl import BOOTSTRAP
 from ...state.acl_commands import Bootstrap, DeleteToken, PutToken
 from ...state.commands import Command
 from ...state.machine import View
-from ...state.permissions import TOKEN_PREFIX
+from ...state.permissions import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX
 from ...values.permissions import Token as Token
 from ...values.permissions import TokenWritten as TokenWritten
 from ...values.value import build_row_value
@@ -217,6 +218,10 @@ class Tokens(AclResource[Token], kind="token"):
             validate_name_list(f"policies of token {name}", policies),
             validate_name_list(f"roles of token {name}", roles),
         )
+        stored = stored_token or {}
+        # A token that is already over the limit must still get a new secret after a leak.
+        if [*map(set, grants)] != [set(stored.get(key, ())) for key in ("policies", "roles")]:
+            self._check_rule_limit(name, *grants)
         accessor = derive_accessor(name)
         text = None
         if stored_token is None:
@@ -227,6 +232,24 @@ class Tokens(AclResource[Token], kind="token"):
         if expect is None:
             expect = stored_token["revision"] if stored_token else 0
         return PutToken(accessor, name, secret_hash, grants[0], expires_ms, expect, grants[1]), text
+
+    def _check_rule_limit(self, name: str, policies: Iterable[str], roles: Iterable[str]) -> None:
+        """Raise TooLarge for grants with which the token could not authenticate."""
+
+        def read_list(key: str, field: str) -> builtins.list[Any]:
+            fields = self._reader.find("acl", key, LOCAL)
+            return fields[field] if fields else []  # The state machine reports a missing row.
+
+        by_role = (read_list(ROLE_PREFIX + role, "policies") for role in set(roles))
+        names = set(policies).union(*by_role)
+        count = sum(len(read_list(POLICY_PREFIX + policy, "rules")) for policy in names)
+        if count > limits.TOKEN_RULES:
+            raise CommandRejected(
+                "too_large",
+                f"the policies of token {name} have {count} rules, and the limit is "
+                f"{limits.TOKEN_RULES}",
+                hint="give it fewer policies, or replace several rules with one pattern",
+            )
 
     def _put_first(self, *, revoke: bool, actor: Actor) -> TokenWritten:
         """Create the bootstrap token, with a policy that allows everything.

@@ -145,12 +145,12 @@ class Secrets(Versioned[Secret], kind="secret"):
                 raise
             if actor.decide("read", "secret", check_name("secret", name)).policy is not None:
                 raise  # A deny rule on the secret wins.
-            from ..access_control.allocations import may_read_for_job
+            from ..access_control.allocations import find_machine_using_secret
 
             view = self._reader.view(consistency)
             row = view.get(self._table, name)
             wanted = None if row is None else find_version(current := unpack(row), version)
-            if wanted and may_read_for_job(actor, view, name, current, wanted):
+            if wanted and find_machine_using_secret(actor, view, name, current, wanted):
                 return wanted
             denial.hint = (
                 "an agent reads a secret only for a job that is placed on its node and that "

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ...base.quoting import as_text
 from ...catalogue.values import check_name, validate_expected_revision
 from ...released_messages import TOKEN_EXPIRED
-from ...values.deny_patterns import list_pattern_warnings
 from ...values.permissions import Decision, Policy, Role, Rule, Token, TokenWritten
 from ...values.rows import Written
 from ..documents import to_plain_json
 from ..wire import build_path
 from .client import AsyncClient
 from .resources import Consistency, RemoteResource, RemoteService
-
-log = logging.getLogger("heroctl.acl")
 
 
 class Policies(RemoteResource[Policy]):
@@ -35,9 +31,7 @@ class Policies(RemoteResource[Policy]):
         expect: int | None = None,
         request_id: bytes | str | None = None,
     ) -> Written:
-        """Create or replace a policy.
-
-        A warning is logged for each deny rule whose pattern probably matches nothing.
+        """Create or replace a policy. A deny pattern such as `pay-*,hr-*` raises Invalid.
 
         Args:
             name: The name of the policy.
@@ -59,10 +53,7 @@ class Policies(RemoteResource[Policy]):
         if isinstance(items, list):
             items = [rule.to_json() if isinstance(rule, Rule) else rule for rule in items]
         document = {"rules": to_plain_json(f"rules of policy {as_text(name)}", items)}
-        written = await self._write(self._build_put(name, document, expect), request_id)
-        for warning in list_pattern_warnings(name, document["rules"]):
-            log.warning("%s", warning)
-        return written
+        return await self._write(self._build_put(name, document, expect), request_id)
 
 
 class Roles(RemoteResource[Role]):

@@ -254,6 +254,7 @@ class MemoryNode(CatalogueParts):
             memory_needed_bytes=estimate_needed_bytes(machine.size_bytes, machine._row_count),
             memory_limit_bytes=8_000_000_000,
             exposed=self.acl.warnings(),
+            _deny_mistakes=self.acl._list_deny_mistakes(),
             alerts=self.alerts.current,
             channels=self.alerts.deliveries,
             is_paused=machine.is_paused,

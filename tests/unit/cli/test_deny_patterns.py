@@ -1,33 +1,31 @@
-"""A deny rule whose pattern cannot match what was meant is accepted with a warning."""
+"""A deny rule whose pattern cannot match what was meant is refused, unless it is already stored."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from heroctl_cli.main import run
+from heroctl_core import Invalid
+from heroctl_core.catalogue.access_control.authorization import OPERATOR
+from heroctl_core.state.acl_commands import PutPolicy
 from heroctl_core.values.deny_patterns import find_pattern_mistake, list_pattern_warnings
-from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.cli.hints import run_hinted_commands
+from tests.harness.cli.results import Cli
+from tests.harness.in_memory.memory_node import ServedNode
 
 RULES = [
-    {"resource": "job", "name": "a, b", "actions": ["read"]},
+    {"resource": "job", "name": "a, b", "actions": ["read"], "effect": "allow"},
     {"resource": "job", "name": "pay-*, hr-*", "actions": ["read"], "effect": "deny"},
 ]
 POLICY = {"kind": "policy", "name": "look", "rules": RULES}
-WARNING = (
-    "rule 2 of policy look may deny nothing with 'pay-*, hr-*': it is one pattern, not a list; "
-    "write one rule for each pattern"
-)
+MISTAKE = "with 'pay-*, hr-*': it is one pattern, not a list; write one rule for each pattern"
 
 
-@pytest.fixture
-def served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServedNode]:
-    monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path))
-    with serve(tmp_path) as node:
-        yield node
+def store_policy(served: ServedNode) -> None:
+    """Write the policy as an older release did, or as a replayed log entry does."""
+    served.node._catalogue.writer.write(PutPolicy("look", RULES, None), OPERATOR)
 
 
 @pytest.mark.parametrize(
@@ -65,43 +63,70 @@ def test_mistaken_pattern_is_explained(resource: str, pattern: str) -> None:
         ("snapshot", "*"),
     ],
 )
-def test_ordinary_pattern_causes_no_warning(resource: str, pattern: str) -> None:
+def test_ordinary_pattern_is_no_mistake(resource: str, pattern: str) -> None:
     assert find_pattern_mistake(resource, pattern) is None
 
 
-def test_commands_warn_once_and_accept_the_policy(
-    served: ServedNode, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+@pytest.mark.parametrize("is_stored", [False, True])
+@pytest.mark.parametrize("command", ["apply", "apply --dry-run", "acl policy put"])
+def test_commands_refuse_the_policy(
+    cli: Cli, served: ServedNode, command: str, is_stored: bool
 ) -> None:
-    file = tmp_path / "policy.json"
-    token = {"kind": "token", "name": "auditor", "policies": ["look"]}
-    file.write_text(json.dumps([POLICY, token]))
-    single = tmp_path / "single.json"
-    single.write_text(json.dumps(POLICY))
-    for command in (
-        ["apply", "-f", str(file), "--dry-run"],
-        ["apply", "-f", str(file)],
-        ["apply", "-f", str(file)],
-        ["acl", "policy", "put", "-f", str(single)],
-        ["acl", "can", "auditor", "read", "job/a, b"],
-    ):
-        assert run(command) == 0
-        assert capfd.readouterr().err.count(f"warning: {WARNING}") == 1, command
-    assert len(served.node.acl.get_policy("look").rules) == 2
+    if is_stored:
+        store_policy(served)
+    documents = [{**POLICY, "name": "first", "rules": []}, POLICY]
+    done = cli(*command.split(), "-f", "-", stdin=json.dumps(documents))
+    assert done.code == 2 and f"rule 2 would deny nothing {MISTAKE}" in done.err
+    assert [policy.name for policy in served.node.acl.list_policies()] == ["look"] * is_stored
 
 
-def test_api_returns_the_warning(served: ServedNode) -> None:
-    client = served.client()
-    check = {"operations": [{"action": "put", **POLICY}]}
-    checked = client.request("POST", "/v1/check", body=check).body
-    assert checked == {"items": [], "warnings": [WARNING]}
-    assert client.request("PUT", "/v1/acl/policies/look", body=POLICY).body["warnings"] == [WARNING]
+def test_library_and_api_refuse_the_policy(served: ServedNode) -> None:
+    acl = served.node.acl
+    for put in (acl.put_policy, acl.policies.put_command, served.client().acl.put_policy):
+        with pytest.raises(Invalid, match="policy look, rule 2 would deny nothing"):
+            put("look", iter(RULES))
+    assert not acl.list_policies()
 
 
-def test_library_logs_the_warning(served: ServedNode, caplog: pytest.LogCaptureFixture) -> None:
-    served.node.acl.put_policy("look", iter(RULES))
-    assert caplog.messages == [WARNING]
-    served.client().acl.put_policy("look", iter(RULES))
-    assert caplog.messages == [WARNING] * 3  # The node and the client have each logged it.
+def test_question_mark_denies_a_name_with_an_unusual_character(served: ServedNode) -> None:
+    acl = served.node.acl
+    with pytest.raises(Invalid) as refused:
+        acl.put_policy("look", [RULES[0], {**RULES[1], "name": "a, b"}])
+    assert "write ? in its place" in str(refused.value.hint)
+    acl.put_policy("look", [RULES[0], {**RULES[1], "name": "a??b"}])
+    acl.put_token("auditor", ["look"])
+    assert acl.can("auditor", "read", "job", "a, b").why == "rule 2 of policy look denies it"
+
+
+@pytest.mark.process
+def test_status_names_a_stored_policy_until_it_is_corrected(
+    cli: Cli, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert not served.node.status().warnings
+    store_policy(served)
+    [warning] = served.node.status().warnings
+    assert warning.startswith(f"rule 2 of policy look may deny nothing {MISTAKE}")
+    reader = served.client(served.token({"resource": "job", "name": "*", "actions": ["read"]}))
+    assert "pay-" not in json.dumps(reader.get("/v1/status").body)
+    monkeypatch.setenv("VISUAL", "sed -i 's/, hr-[*]//'")
+    run_hinted_commands(cli, warning)
+    assert not served.node.status().warnings
+
+
+def test_stored_policy_is_restored_unchanged(
+    cli: Cli, served: ServedNode, key_file: Path, tmp_path: Path
+) -> None:
+    store_policy(served)
+    rules = served.node.acl.get_policy("look").rules
+    archive = tmp_path / "a.tar.gz"
+    assert cli("snapshot", "save", archive).code == 0
+    restore = ("snapshot", "restore-object", archive, "--key-file", key_file, "--yes")
+    assert cli(*restore, "policy/look").out == "policy look: nothing was changed\n"
+    for selector in ("policy/look", "policy/*", "--deleted"):
+        served.node.acl.delete_policy("look")
+        done = cli(*restore, selector)
+        assert done.code == 0, done.err
+        assert served.node.acl.get_policy("look").rules == rules
 
 
 def test_allow_rule_causes_no_warning() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 from collections.abc import Callable, Iterator
@@ -29,7 +30,8 @@ from heroctl_core.raft.network.authentication import Certificate
 from heroctl_core.raft.network.credentials import TlsCredentials, TlsFiles
 from heroctl_core.state import sizing
 from heroctl_core.values.alerts import Alert
-from tests.harness.cli.results import Cli
+from tests.harness.cli.hints import run_hinted_commands
+from tests.harness.cli.results import Cli, CommandResult
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.memory_node import MemoryNode, serve
 
@@ -121,6 +123,30 @@ def test_extending_a_token_ends_the_alert_and_keeps_its_secret_and_grants(
     run(cli, alert.commands[0])
     assert not aging.alerts_after(0)
     assert aging.node.acl.authenticate(text).may("read", "job", "web")
+
+
+@pytest.mark.parametrize("expires", ["2h", "2099-01-01T00:00:00Z", 4_000_000_000, None])
+def test_apply_renews_a_valid_token_but_never_revives_one(
+    aging: AgingNode, cli: Cli, expires: str | int | None
+) -> None:
+    def apply(expires: str | int | None, *options: str) -> CommandResult:
+        token = {"kind": "token", "name": "billing", "policies": [], "expires": expires}
+        setting = {"kind": "setting", "name": "banner", "value": expires}
+        return cli("apply", "-f", "-", *options, stdin=json.dumps([token, setting]))
+
+    text = aging.put_token(0.04)
+    for _ in range(2):
+        aging.alerts_after(0.03)
+        assert apply("1h").code == 0
+    aging.alerts_after(0.05)
+    assert apply(expires, "--dry-run").code == 14
+    refused = apply(expires)
+    assert refused.code == 14 and "token billing: it has expired" in refused.err
+    assert aging.node.settings.get("banner").value == "1h"
+    with pytest.raises(Denied):
+        aging.node.acl.authenticate(text)
+    run_hinted_commands(cli, refused.err)
+    assert apply(expires).code == 0 and aging.node.acl.authenticate(text)
 
 
 def test_extend_removes_an_expiry_and_creates_no_token(aging: AgingNode, cli: Cli) -> None:

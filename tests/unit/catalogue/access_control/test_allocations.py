@@ -76,6 +76,11 @@ def test_agent_reads_only_shared_secrets_of_its_own_jobs(placed: Catalogue) -> N
     placed.settings.put("heroctl/allocations/shop-malformed", "unused")
     names = ["db", "elsewhere", "unused", "private", "other-team", "missing"]
     assert [name for name in names if may_read(placed, name)] == ["db"]
+    placed.acl.put_policy("agent", [Rule("node", "n3", ("run",)), RUN])
+    placed.acl.put_token("agent", ["agent"])
+    assert [name for name in names if placed.acl.who("read", "secret", name)] == ["db"]
+    assert placed.acl.can("agent", "read", "secret", "db").why == "rule 2 of policy agent allows it"
+    assert not placed.acl.can("agent", "write", "secret", "db").allowed
     for read in (placed.secrets.history, placed.secrets.list):
         with pytest.raises(Denied):
             read("db", actor=AGENT)
@@ -124,6 +129,11 @@ def test_run_must_be_named_and_denials_win(
     placed: Catalogue, rules: list[Rule], is_allowed: bool
 ) -> None:
     assert may_read(placed, "db", make_actor(*rules)) is is_allowed
+    placed.acl.put_policy("anonymous", rules)
+    placed.acl.put_token("agent", ["anonymous"])
+    for token in ("agent", "anonymous"):
+        assert placed.acl.can(token, "read", "secret", "db").allowed is is_allowed
+        assert (token in placed.acl.who("read", "secret", "db")) is is_allowed
 
 
 def test_run_is_granted_only_by_those_who_have_it(catalogue: Catalogue) -> None:

@@ -132,9 +132,19 @@ def test_token_with_too_many_rules_is_rejected(catalogue: Catalogue) -> None:
     acl.put_policy("more", [rule])
     text = acl.put_token("web", ["most"]).text
     assert text is not None and acl.authenticate(text).may("read", "job", "web")
-    acl.put_token("web", ["most", "more"])
+    acl.roles.put("team", ["most", "more"])
+    for name in ("web", "new"):
+        with pytest.raises(CommandRejected, match="have 1001 rules, and the limit is 1000"):
+            acl.put_token(name, ["most", "more"])
+        with pytest.raises(CommandRejected, match="have 1001 rules, and the limit is 1000"):
+            acl.tokens.put_command(name, roles=["team"])
+    acl.roles.put("team", ["most"])
+    acl.put_token("web", ["most"], roles=["team"])  # A policy counts once.
+    assert acl.authenticate(text).may("read", "job", "web")
+    acl.roles.put("team", ["more"])
     with pytest.raises(CommandRejected, match="more than 1000 rules"):
         acl.authenticate(text)
+    assert acl.tokens.replace("web").text
 
 
 def test_revoked_token_stays_invalid_after_its_name_is_reused(catalogue: Catalogue) -> None:

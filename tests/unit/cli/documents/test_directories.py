@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.harness.cli.hints import run_hinted_commands
 from tests.harness.in_memory.memory_node import ServedNode
 
 JOB = "kind: job\nname: {}\nspec: {{image: web:1}}\n"
@@ -178,6 +179,9 @@ def test_skipped_file_is_no_failure_unless_it_prevents_a_deletion(
     assert cli(*apply, "--dry-run").code == 0
     assert cli(*apply, "-o", "json").code == 9
     served.node.jobs.put("web", {"changed": "manually"})
+    refused = cli(*apply)
+    assert refused.code == 9
+    run_hinted_commands(cli, refused.err)
     assert cli(*apply).code == 0
 
 

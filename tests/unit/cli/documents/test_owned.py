@@ -12,6 +12,7 @@ import pytest
 from heroctl_cli.documents import applying, reading, records
 from heroctl_core import limits
 from heroctl_core.errors import CommandRejected
+from tests.harness.cli.hints import run_hinted_commands
 from tests.harness.cli.results import list_changes
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.samples.documents import JOB
@@ -38,7 +39,7 @@ def test_prune_deletes_only_unmodified_resources_of_its_set(
     refused = cli("apply", "--prune", "shop", "-f", "-", stdin=less)
     assert refused.code == 2 and "--yes" in refused.err
     done = cli("apply", "--prune", "shop", "--yes", "-f", "-", stdin=less)
-    assert done.out == "deleted: 1 ingress route, 1 job\nunchanged: 1 job\n", done.err
+    assert (done.code, done.out) == (9, "deleted: 1 ingress route, 1 job\nunchanged: 1 job\n")
     assert "keep    job edited: modified outside this set" in done.err
     names = [job.name for job in served.node.jobs.list()]
     assert names == ["edited", "of-somebody-else", "stays"]
@@ -46,8 +47,29 @@ def test_prune_deletes_only_unmodified_resources_of_its_set(
     again = cli("apply", "--prune", "shop", "-f", "-", stdin=less)
     assert again.out == "unchanged: 1 job\n" and "keep    job edited" in again.err
     assert served.node.replicator.machine.revision == before
-    served.node.jobs.delete("edited")
+    assert again.code == 9
+    run_hinted_commands(cli, again.err)
     assert cli("apply", "--prune", "shop", "-f", "-", stdin=less).err == ""
+
+
+@pytest.mark.parametrize(("policy_change", "code"), [("stays", 9), ("edited", 9), ("removed", 14)])
+def test_prune_fails_until_a_replaced_token_is_deleted(
+    cli: Callable[..., Any], served: ServedNode, policy_change: str, code: int
+) -> None:
+    job = JOB.format("web")
+    policy = "---\nkind: policy\nname: p\nrules: []\n"
+    token = "---\nkind: token\nname: -alex\npolicies: [p]\n"
+    prune = ("apply", "--prune", "acl", "--yes", "-f", "-")
+    assert cli(*prune, stdin=job + policy + token).code == 0
+    served.node.acl.tokens.replace("-alex")
+    if policy_change == "edited":
+        served.node.acl.put_policy("p", [{"resource": "job", "name": "*", "actions": ["read"]}])
+    remaining = job + policy if policy_change == "stays" else job
+    refused = cli(*prune, stdin=remaining)
+    assert refused.code == code, refused.err
+    run_hinted_commands(cli, refused.err)
+    assert cli(*prune, stdin=remaining).code == 0
+    assert not served.node.acl.list_tokens()
 
 
 def test_unrelated_documents_cannot_prune_a_whole_set(

@@ -142,6 +142,6 @@ def test_agent_reading_a_secret_does_not_block_the_event_loop(
     served.node.secrets.put("db", b"hunter2", metadata={"jobs": "web"})
     agent = served.client(served.token({"resource": "node", "name": "n1", "actions": ["run"]}))
     monkeypatch.setattr(
-        allocations, "may_read_for_job", lambda *_: asyncio._get_running_loop() is None
+        allocations, "find_machine_using_secret", lambda *_: asyncio._get_running_loop() is None
     )
     assert agent.secrets.get("db").value == b"hunter2"

@@ -7,7 +7,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from heroctl_core.catalogue.access_control.authorization import Actor
+from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor
+from heroctl_core.state.acl_commands import PutPolicy
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
 from heroctl_core.toolkit.jobs import JobStatus, OutputRequest
@@ -206,5 +207,5 @@ def test_access_page_warns_about_a_mistaken_deny_rule(
     served: ServedNode, browser: ConsoleBrowser
 ) -> None:
     rule = {"resource": "job", "name": "pay-*, hr-*", "actions": ["read"], "effect": "deny"}
-    served.node.acl.put_policy("look", [rule])
+    served.node._catalogue.writer.write(PutPolicy("look", [rule], None), OPERATOR)
     assert "Warning: rule 1 of policy look may deny nothing" in browser.get("/access").text
