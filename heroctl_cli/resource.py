@@ -116,7 +116,7 @@ def _get_setting_cell(setting: Mapping[str, object]) -> object:
 def _build_list_command(kind: str, columns: Columns, live_columns: LiveColumns) -> click.Command:
     @click.command("list", help=f"List {reading.PLURALS[kind]}, sorted by name.")
     @click.option("--prefix", default="", help="List only names with this prefix.")
-    @connection.add_connection_options
+    @connection.add_read_options
     def run_list(addr: str | None, prefix: str, selector: str = "", **options: str) -> None:
         filters = {key: value for key, value in options.items() if value}
         with connection.connect(addr) as client:
@@ -185,12 +185,14 @@ def _build_selector_query(selector: str) -> dict[str, str]:
 def _build_get_command(kind: str) -> click.Command:
     @click.command("get", help=f"Print one {kind} as a document that `put` accepts.")
     @add_name_argument(kind)
-    @connection.add_connection_options
+    @connection.add_read_options
     def run_get(
         addr: str | None, name: str, version: int | None = None, *, only_value: bool = False
     ) -> None:
+        needs_option = True if only_value or kind == "secret" else None
         with connection.connect(addr) as client:
-            document = connection.allow_stale_reads(client).select_kind(kind).get(name, version)
+            api = connection.allow_stale_reads(client, needs_option=needs_option)
+            document = api.select_kind(kind).get(name, version)
         output.warn_if_incomplete(document)
         if only_value:
             value = encode_value(document)
@@ -334,7 +336,7 @@ def _build_history_command(kind: str, columns: Columns) -> click.Command:
 
     @click.command("history", help=f"List the recent versions of a {kind}, newest first.")
     @add_name_argument(kind)
-    @connection.add_connection_options
+    @connection.add_read_options
     def run_history(addr: str | None, name: str) -> None:
         with connection.connect(addr) as client:
             items = (

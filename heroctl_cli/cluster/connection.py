@@ -1,6 +1,6 @@
 """Choose the node to connect to, and fall back to stale reads when there is no quorum.
 
-The order of precedence is --addr or --context, HEROCTL_ADDR, HEROCTL_CONTEXT, and finally the Unix
+The order of precedence is --addr or --context, HEROCTL_ADDR or HEROCTL_CONTEXT, and then the Unix
 socket of the local node. The token comes from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, never from an
 argument, which `ps` would show. HEROCTL_CACERT names the CA certificate for TLS. Everything except
 the command-line options is resolved by heroctl_core/client/discovery.py.
@@ -18,16 +18,16 @@ from click.core import ParameterSource
 
 from heroctl_core import Answer, Client
 from heroctl_core.base.formatting import shell_quote
+from heroctl_core.client.discovery import check_environment_selects_one_cluster
 from heroctl_core.client.typed_api import SendRead, TypedApi
 from heroctl_core.errors import ConfigError, NotApplied, NotFound, Unreachable, UsageError
 from heroctl_core.limits import CLI_OVERLOAD_RETRIES, FAIL_FAST_TIMEOUT_S
 from heroctl_core.toolkit import discovery
 
-from ..terminal.output import CliSettings, add_output_option, warn
+from ..terminal.output import CliSettings, add_output_option, get_settings, warn
 
 F = TypeVar("F", bound=Callable[..., Any])
-# A key in the click context, so that a command that connects twice warns only once.
-_CONFLICT_CHECKED = "heroctl.connection.conflict_checked"
+_ALLOW_STALE = "heroctl.connection.allow_stale"  # The value of the option, in the click context.
 _NO_NODE_HINT = (
     "start a node (heroctl server, heroctl dev), check the service's log if it has been started, "
     "or specify a node: --addr https://HOST:7100"
@@ -49,6 +49,23 @@ def _list_context_names() -> list[str]:
 def add_connection_options(function: F) -> F:
     """Add --addr, --context and -o to a command that connects to a node."""
     return add_output_option(add_cluster_options(function))
+
+
+def add_read_options(function: F) -> F:
+    """Add the connection options and --allow-stale to a command that uses `allow_stale_reads`."""
+
+    def store_choice(context: click.Context, _: click.Parameter, is_allowed: bool) -> None:
+        context.meta[_ALLOW_STALE] = is_allowed
+
+    stale_option = click.option(
+        "--allow-stale",
+        is_flag=True,
+        expose_value=False,
+        callback=store_choice,
+        help="Without a quorum, accept one node's data, which may be out of date. Only secrets, "
+        "access checks, --value and -o json or yaml need this.",
+    )
+    return stale_option(add_connection_options(function))
 
 
 def add_cluster_options(function: F) -> F:
@@ -90,7 +107,7 @@ def connect(
         Unreachable: No node responded. The message lists every address that was tried.
     """
     context = _resolve_cluster_context(addr)
-    _warn_if_environment_conflicts()
+    _reject_conflicting_environment()
     if context is not None:
         token = (
             None
@@ -172,7 +189,7 @@ def build_service_client(addr: str | None) -> Client:
     It sends no request yet, and reads the token file again when the token is rejected.
     """
     context = _resolve_cluster_context(addr)
-    _warn_if_environment_conflicts()
+    _reject_conflicting_environment()
     if context is not None:
         addr = context.addr
         token = None
@@ -245,24 +262,10 @@ def _resolve_cluster_context(addr: str | None) -> discovery.ClusterContext | Non
     return discovery.load_context(name) if name else None
 
 
-def _warn_if_environment_conflicts() -> None:
-    """Warn if the environment selects two clusters and no option picks one.
-
-    The command might otherwise change the wrong cluster without the user noticing. HEROCTL_CONFIG
-    causes no warning, because the `env` file of `heroctl dev` sets both variables for one cluster.
-    """
-    meta = click.get_current_context().meta
-    if (
-        not os.environ.get("HEROCTL_ADDR")
-        or _get_context_option()
-        or _find_explicit_flags("addr")
-        or _CONFLICT_CHECKED in meta
-    ):
-        return
-    meta[_CONFLICT_CHECKED] = True
-    for other in ("HEROCTL_CONTEXT", "HEROCTL_DATA_DIR"):
-        if name := os.environ.get(other):
-            warn(f"HEROCTL_ADDR overrides {other} ({name}): unset one of them")
+def _reject_conflicting_environment() -> None:
+    """Raise UsageError if the environment selects two clusters and no option picks one."""
+    if not _get_context_option() and not _find_explicit_flags("addr"):
+        check_environment_selects_one_cluster()
 
 
 def _get_context_option() -> str | None:
@@ -280,11 +283,17 @@ def _find_explicit_flags(*names: str) -> list[str]:
     ]
 
 
-def allow_stale_reads(client: Client) -> TypedApi:
+def allow_stale_reads(client: Client, *, needs_option: bool | None = None) -> TypedApi:
     """Return calls whose reads are linearizable, or stale with a warning if there is no quorum.
 
     After one stale read the others are stale too, so that the warning is printed only once.
+
+    `needs_option` says whether a stale read needs --allow-stale, in a command that has this option.
+    By default, JSON and YAML output needs it, because a program does not read the warning.
     """
+    if needs_option is None:
+        needs_option = get_settings().output_format != "table"
+    is_refused = needs_option and click.get_current_context().meta.get(_ALLOW_STALE) is False
     is_stale = False
 
     def read(send: SendRead, query: Mapping[str, object] | None) -> Answer:
@@ -295,6 +304,9 @@ def allow_stale_reads(client: Client) -> TypedApi:
         try:
             return send(query)
         except NotApplied as error:
+            if is_refused:
+                error.hint = "to use this node's data, which may be out of date, add --allow-stale"
+                raise
             try:
                 response = send(stale_query)
             except NotFound:  # The node may be far behind, or have lost its data.

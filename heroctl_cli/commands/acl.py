@@ -62,14 +62,15 @@ def _complete_action(_: click.Context, __: click.Parameter, prefix: str) -> list
 @add_name_argument("token", "token")
 @click.argument("action", shell_complete=_complete_action)
 @click.argument("resource", metavar="KIND/NAME")
-@connection.add_connection_options
+@connection.add_read_options
 @click.pass_context
 def _check_permission(
     context: click.Context, addr: str | None, token: str, action: str, resource: str
 ) -> None:
     kind, name = _split_resource(resource)
     with connection.connect(addr) as client:
-        decision = connection.allow_stale_reads(client).can(token, action, kind, name)
+        api = connection.allow_stale_reads(client, needs_option=True)
+        decision = api.can(token, action, kind, name)
     verdict = "yes" if decision["allowed"] else "no"
     output.print_result(decision, text=lambda: output.print_line(f"{verdict}: {decision['why']}"))
     if not decision["allowed"]:
@@ -86,10 +87,10 @@ def _split_resource(resource: str) -> tuple[str, str]:
 @click.command("who", help="List the tokens that are allowed to perform an action.")
 @click.argument("action", shell_complete=_complete_action)
 @click.argument("resource", metavar="KIND/NAME")
-@connection.add_connection_options
+@connection.add_read_options
 def _list_authorized_tokens(addr: str | None, action: str, resource: str) -> None:
     with connection.connect(addr) as client:
-        api = connection.allow_stale_reads(client)
+        api = connection.allow_stale_reads(client, needs_option=True)
         items = api.who_can(action, *_split_resource(resource))["items"]
     rows = [[item["token"], item["why"]] for item in items]
     empty_message = (

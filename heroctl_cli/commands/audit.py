@@ -39,7 +39,7 @@ _COLUMNS: Final = ("TIME", "REVISION", "ACTOR", "SOURCE", "WHAT", "RESULT")
     help="Show only records with TEXT in the ACTOR, WHAT or RESULT column.",
 )
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new records as they arrive.")
-@connection.add_connection_options
+@connection.add_read_options
 def _tail_audit_log(
     addr: str | None, count: int, *, rights: bool, contains: str, follow: bool
 ) -> None:
@@ -61,7 +61,9 @@ def _tail_audit_log(
                 output.print_stream_item(record, text=_format_audit_record_line)
                 query = {"limit": limits.AUDIT_ROWS, **filters, "after": record["number"]}
             time.sleep(_POLL_INTERVAL_S)
-            records = connection.allow_stale_reads(client).list_audit(query)["items"]
+            # A stale read only delays new records, so an outage does not end the stream.
+            api = connection.allow_stale_reads(client, needs_option=False)
+            records = api.list_audit(query)["items"]
 
 
 def _format_audit_record_line(record: AuditRecordJson) -> str:

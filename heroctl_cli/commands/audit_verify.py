@@ -22,7 +22,7 @@ from ..terminal import output
 @click.argument("file", required=False, type=stored_names.ArchiveParamType(allow_dash=True))
 @local.key_file_option
 @local.unencrypted_option
-@connection.add_connection_options
+@connection.add_read_options
 def verify_audit_log(
     addr: str | None, file: str | None, key_files: tuple[Path, ...], *, unencrypted: bool
 ) -> None:

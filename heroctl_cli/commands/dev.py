@@ -190,6 +190,7 @@ def _write_env_file(cluster: LocalCluster) -> Path:
         "HEROCTL_CONFIG": nodes[0].config_file,
     }
     lines = [f"export {name}={shell_quote(str(value))}\n" for name, value in values.items()]
+    lines.append("unset HEROCTL_CONTEXT HEROCTL_DATA_DIR\n")  # They would conflict.
     if sys.prefix != sys.base_prefix:
         lines.append(f'export PATH={shell_quote(Path(sys.prefix, "bin"))}:"$PATH"\n')
     path = cluster.directory / ENV_FILE_NAME

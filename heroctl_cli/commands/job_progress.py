@@ -28,7 +28,7 @@ from heroctl_core.toolkit.jobs import (
 from ..cluster import connection
 from ..cluster.heartbeats import MAX_HEARTBEAT_GAP_S, HeartbeatCheck
 from ..cluster.job_output import fetch_failure_output
-from ..cluster.job_status import RESTART_VARIABLE, get_managed_job
+from ..cluster.job_status import RESTART_VARIABLE, derive_document_status, get_managed_job
 from ..cluster.names import add_name_argument
 from ..documents import reading
 from ..terminal import output
@@ -63,13 +63,17 @@ class _Obstacle(NamedTuple):
 )
 @add_name_argument("job")
 @reading.add_source_option(metavar="FILE|-", required=False)
-@connection.add_connection_options
+@connection.add_read_options
 def run_status_command(addr: str | None, name: str, sources: tuple[str, ...]) -> None:
     if sources:
         _write_status(addr, name, sources)
         return
     with connection.connect(addr) as client:
-        job = client.jobs.get(name)
+        try:
+            job = client.jobs.get(name)
+        except NotApplied:
+            _print_stored_status(client, name)
+            return
         if is_run_by_heroctl(job.spec):
             _print_status(name, status := read_job_status(client, job))
             _print_failure_output(client, name, status, err=False)
@@ -78,6 +82,15 @@ def run_status_command(addr: str | None, name: str, sources: tuple[str, ...]) ->
             output.print_result(None, text=lambda: output.print_notice(text))
         else:
             output.print_result(job.status)
+
+
+def _print_stored_status(client: Client, name: str) -> None:
+    """Print a job's status without the checks and the replica's output, which need a quorum."""
+    job = connection.allow_stale_reads(client).jobs.get(name)
+    if is_run_by_heroctl(job["spec"]):
+        _print_status(name, derive_document_status(job, restored_revision=0))
+    else:
+        output.print_result(job["meta"].get("status"))
 
 
 def _write_status(addr: str | None, name: str, sources: tuple[str, ...]) -> None:

@@ -145,7 +145,7 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
 
 @click.command("list", help="List locks with their holders and waiters.")
 @click.option("--prefix", default="", help="List only names with this prefix.")
-@connection.add_connection_options
+@connection.add_read_options
 def _list_locks(addr: str | None, prefix: str) -> None:
     columns = ["NAME", "HOLDER", "SINCE", "NOTE", "FENCE", "WAITING"]
 

@@ -36,7 +36,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 @click.command("list", help="List all series with their latest values.")
 @click.option("--prefix", default="", help="List only series with this prefix.")
-@connection.add_connection_options
+@connection.add_read_options
 def _list_metric_series(addr: str | None, prefix: str) -> None:
     columns = ["SERIES", "LABELS", "VALUE", "FIRST", "LAST"]
 
@@ -148,7 +148,7 @@ def _parse_duration_option(
     type=click.Choice(["mean", "min", "max", "last"]),
     help="How to combine the samples in each interval (default: mean).",
 )
-@connection.add_connection_options
+@connection.add_read_options
 def _show_metric_samples(
     addr: str | None,
     series: str,
@@ -197,7 +197,7 @@ def _fetch_metric_samples(
     callback=_parse_duration_option,
     help="Time range to draw, such as 30m, 6h or 7d (default: 1d).",
 )
-@connection.add_connection_options
+@connection.add_read_options
 def _graph_metric_series(addr: str | None, series: str, labels: dict[str, str], since: int) -> None:
     step_s = max(60, since // _GRAPH_WIDTH)
     first = int(time.time() - since) // step_s

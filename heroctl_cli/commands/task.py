@@ -26,7 +26,7 @@ _START_TIMEOUT_S: Final = 30.0  # The process that served the task may have just
 
 
 @click.command("list", help="List tasks with their next run, last result and serving process.")
-@connection.add_connection_options
+@connection.add_read_options
 def _list_tasks(addr: str | None) -> None:
     columns = ["NAME", "CRON", "ZONE", "NEXT", "LAST", "PROCESS"]
 
@@ -49,7 +49,7 @@ def _list_tasks(addr: str | None) -> None:
 
 @click.command("history", help="Show a task's last ten runs, including missed ones.")
 @add_name_argument("task")
-@connection.add_connection_options
+@connection.add_read_options
 def _show_task_history(addr: str | None, name: str) -> None:
     with connection.connect(addr) as client:
         task = connection.allow_stale_reads(client).tasks.get(name)

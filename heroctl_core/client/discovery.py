@@ -1,6 +1,6 @@
 """Find the cluster for a program that gives no address, in the same way as the command line.
 
-The order is HEROCTL_ADDR, HEROCTL_CONTEXT, and then the unix socket of the node on this machine.
+The order is HEROCTL_ADDR or HEROCTL_CONTEXT, and then the unix socket of the node on this machine.
 The token comes from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, and the CA from HEROCTL_CACERT.
 
 Users can name their clusters in ~/.config/heroctl/config.yaml:
@@ -125,8 +125,23 @@ class ConnectionSettings:
     tls: ClientTls = field(default_factory=ClientTls)
 
 
+def check_environment_selects_one_cluster() -> None:
+    """Raise UsageError if HEROCTL_ADDR is set together with another way to select a cluster.
+
+    HEROCTL_CONFIG is no conflict, because the `env` file of `heroctl dev` sets both variables for
+    one cluster.
+    """
+    for other in ("HEROCTL_CONTEXT", "HEROCTL_DATA_DIR"):
+        if os.environ.get("HEROCTL_ADDR") and (value := os.environ.get(other)):
+            raise UsageError(
+                f"HEROCTL_ADDR and {other} ({value}) both select a cluster",
+                hint=f"keep one of them: unset HEROCTL_ADDR, or: unset {other}",
+            )
+
+
 def discover_settings() -> ConnectionSettings:
     """Return the settings for the cluster in the environment, or else for the local node."""
+    check_environment_selects_one_cluster()
     if addr := os.environ.get("HEROCTL_ADDR"):
         token_value = hide(os.environ.get("HEROCTL_TOKEN"))
         return ConnectionSettings(

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
+from heroctl_core.base.formatting import shell_quote
 from heroctl_core.errors import CommandRejected
 from heroctl_core.responses.resources import RoleJson, RuleJson, TokenJson
 from heroctl_core.toolkit.values import list_pattern_warnings
@@ -89,6 +90,10 @@ def _run_permission_check(cluster: ClusterApi, request: PageRequest) -> Permissi
         decision = cluster.can(token, action, kind, name)
     except CommandRejected as error:  # For example, the token does not exist.
         return PermissionCheck(token, action, what, None, error.message)
+    if cluster.age_s is not None:  # This node may have missed a revocation.
+        words = " ".join(map(shell_quote, (token, action, what)))
+        why = f"no quorum; to ask this node alone: heroctl acl can --allow-stale -- {words}"
+        return PermissionCheck(token, action, what, None, why)
     return PermissionCheck(token, action, what, decision["allowed"], decision["why"])
 
 

@@ -41,9 +41,8 @@ def run(node: LocalNode, *words: object) -> str:
 
 def read_machines(node: LocalNode) -> dict[str, dict[str, Any]]:
     """Return the metadata of each machine."""
-    return {
-        item["name"]: item["meta"] for item in json.loads(run(node, "node", "list", "-o", "json"))
-    }
+    listed = run(node, "node", "list", "-o", "json", "--allow-stale")  # The leader may be changing.
+    return {item["name"]: item["meta"] for item in json.loads(listed)}
 
 
 def test_only_silent_machines_are_lost_after_leader_change(

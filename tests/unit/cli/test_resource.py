@@ -126,6 +126,7 @@ def test_bootstrap_token_is_printed_once_and_authenticates(
     assert refused.code == 2 and f"HEROCTL_TOKEN_FILE {file} can be read" in refused.err
     assert f"hint: chmod 600 {file}" in refused.err and token not in refused.err
     file.chmod(0o600)
+    monkeypatch.delenv("HEROCTL_DATA_DIR", raising=False)
     monkeypatch.setenv("HEROCTL_ADDR", f"127.0.0.1:1,http://{served.address}")
     assert cli("job", "list").code == 0
     monkeypatch.setenv("HEROCTL_TOKEN_FILE", str(file) + ".none")
@@ -165,7 +166,7 @@ def test_reads_without_quorum_succeed_with_a_staleness_warning(
         done = cli(*words)
         assert done.code == 0 and done.out, done.err
         assert re.search(r"^warning: .*\bno ", done.err), done.err
-    warning = json.loads(cli("job", "list", "-o", "json").err.splitlines()[0])
+    warning = json.loads(cli("job", "list", "-o", "json", "--allow-stale").err.splitlines()[0])
     assert warning["type"] == "warning"
     # The reason comes last, because for a split-brain conflict it ends in a command to copy.
     assert re.search(r"revision 1, \d+\.\d s old: no majority .* refused$", warning["message"])
@@ -289,6 +290,7 @@ def test_token_may_have_a_trailing_newline_but_not_quotes(
     cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     token = served.token({"resource": "job", "name": "*", "actions": ["read"]})
+    monkeypatch.delenv("HEROCTL_DATA_DIR", raising=False)
     monkeypatch.setenv("HEROCTL_ADDR", served.address)
     monkeypatch.setenv("HEROCTL_TOKEN", f"{token}\n")
     assert cli("job", "list").code == 0

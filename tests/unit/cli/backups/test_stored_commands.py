@@ -105,6 +105,7 @@ def test_slow_destination_does_not_cause_failover(
         call = getattr(far, name)
         monkeypatch.setattr(far, name, lambda *given, call=call: late.wait(0.02) or call(*given))
     monkeypatch.setattr(retry, "FIRST_BYTE_TIMEOUT_S", 0.01)
+    monkeypatch.delenv("HEROCTL_DATA_DIR", raising=False)
     monkeypatch.setenv("HEROCTL_ADDR", f"unix:{served.socket},unix:/none")
     assert cli("snapshot", *words.format(*names).split()).code == 0
 

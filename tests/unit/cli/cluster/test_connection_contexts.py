@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from heroctl_core import Client
+from heroctl_core.errors import UsageError
 from tests.harness.in_memory.memory_node import ServedNode
 
 
@@ -55,17 +58,30 @@ def test_global_options_may_precede_the_command(
     assert "a command is missing" in cli("--context", "shop").err
 
 
-def test_address_overriding_data_directory_causes_a_warning(
-    served: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("other", ["HEROCTL_CONTEXT", "HEROCTL_DATA_DIR"])
+def test_environment_that_selects_two_clusters_is_refused(
+    served_as_context: ServedNode,
+    cli: Callable[..., Any],
+    monkeypatch: pytest.MonkeyPatch,
+    other: str,
 ) -> None:
-    """`heroctl dev` exports an address, which must not silently select the wrong cluster."""
-    served.node.jobs.put("web", {})
-    assert cli("job", "list").err == ""
+    """`heroctl dev` exports an address, which must not select the wrong cluster."""
+    served = served_as_context
+    monkeypatch.delenv("HEROCTL_DATA_DIR")
     monkeypatch.setenv("HEROCTL_ADDR", f"unix:{served.socket}")
-    monkeypatch.setenv("HEROCTL_DATA_DIR", "other")
-    warning = "warning: HEROCTL_ADDR overrides HEROCTL_DATA_DIR (other): unset one of them\n"
-    assert cli("job", "list").err == warning
-    assert cli("job", "list", "--addr", f"unix:{served.socket}").err == ""
+    monkeypatch.setenv(other, "shop" if other == "HEROCTL_CONTEXT" else str(served.socket.parent))
+    refused = cli("setting", "put", "maintenance", "true")
+    assert refused.code == 2 and f"HEROCTL_ADDR and {other} (" in refused.err
+    with pytest.raises(UsageError, match="both select a cluster"):
+        Client()
+    assert not served.node.settings.list()
+    assert cli("job", "list", "--addr", f"unix:{served.socket}").code == 0
+    variables = re.findall(r"unset (\w+)", refused.err)
+    assert variables == ["HEROCTL_ADDR", other]
+    for variable in variables:
+        with monkeypatch.context() as patch:
+            patch.delenv(variable)
+            assert cli("job", "list").code == 0
 
 
 def test_flags_override_environment_variables(
@@ -76,9 +92,6 @@ def test_flags_override_environment_variables(
     monkeypatch.setenv("HEROCTL_TOKEN", "of-another-cluster")
     assert cli("job", "list", "--context", "shop").code == 0
     monkeypatch.setenv("HEROCTL_CONTEXT", "shop")
-    done = cli("job", "list")
-    warning = "warning: HEROCTL_ADDR overrides HEROCTL_CONTEXT (shop): unset one of them\n"
-    assert done.code == 3 and done.err.startswith(warning)
     assert cli("job", "list", "--context", "shop").err == ""
     monkeypatch.delenv("HEROCTL_ADDR")
     assert cli("job", "list", "--addr", "127.0.0.1:1").code == 3

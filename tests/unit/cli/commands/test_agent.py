@@ -28,6 +28,7 @@ def test_bad_option_is_a_usage_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.delenv("HEROCTL_DATA_DIR", raising=False)
     monkeypatch.setenv("HEROCTL_ADDR", f"unix:{tmp_path}/absent.sock")
     result = cli("agent", "--data-dir", str(tmp_path / "agent"), *options.split())
     assert result.code == 2 and message in result.err

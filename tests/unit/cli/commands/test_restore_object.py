@@ -155,6 +155,7 @@ def test_one_forbidden_object_stops_the_whole_plan(
     node.acl.roles.delete("team")
     node.secrets.delete("db")
     node.acl.put_policy("most", [Rule("*", "*", ("*",)), Rule("secret", "db", (action,), "deny")])
+    monkeypatch.delenv("HEROCTL_DATA_DIR", raising=False)
     monkeypatch.setenv("HEROCTL_ADDR", served.address)
     monkeypatch.setenv("HEROCTL_TOKEN", str(node.acl.put_token("most", ["most"]).text))
     refused = restore_object("--deleted", "--yes")
@@ -190,6 +191,7 @@ def test_allocation_is_not_restored_or_applied_without_write_on_operator(
     cli("snapshot", "save", archive)
     served.node.settings.put(name, 2)
     token = served.token({"resource": "setting", "name": "*", "actions": ["*"]})
+    monkeypatch.delenv("HEROCTL_DATA_DIR", raising=False)
     monkeypatch.setenv("HEROCTL_ADDR", served.address)
     monkeypatch.setenv("HEROCTL_TOKEN", token)
     for done in (

@@ -73,7 +73,9 @@ def test_exec_maps_names_and_withholds_the_token(served: ServedNode) -> None:
     served.node.settings.put("shopping/other", 1)
     options = ("--secrets", "shop/", "--settings", "shop/", "--secret", "ENV=shop/env")
     token = served.token()
-    environment = read_child_environment(*options, HEROCTL_ADDR=served.address, HEROCTL_TOKEN=token)
+    environment = read_child_environment(
+        *options, HEROCTL_ADDR=served.address, HEROCTL_TOKEN=token, HEROCTL_DATA_DIR=""
+    )
     assert environment[b"DB_PASSWORD"] == b"\xff$(x)"
     assert (environment[b"ENV"], environment[b"WEB_LIMITS"]) == (b"prod", b'{"a": true}')
     assert not {b"HEROCTL_TOKEN", b"LD_PRELOAD", b"OTHER"} & environment.keys()

@@ -104,6 +104,7 @@ def test_forms_need_their_token_and_valid_fields(
 def test_undo_commands_reverse_their_changes(
     served: ServedNode, browser: ConsoleBrowser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.delenv("HEROCTL_DATA_DIR", raising=False)
     monkeypatch.setenv("HEROCTL_ADDR", f"unix:{served.socket}")
     settings = served.node.settings
     name = "-it's $(x)"

@@ -12,6 +12,7 @@ from heroctl_core.state.acl_commands import PutPolicy
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
 from heroctl_core.toolkit.jobs import JobStatus, OutputRequest
+from tests.harness.cli.results import Cli
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.samples.backup_history import seed_backups
@@ -209,3 +210,17 @@ def test_access_page_warns_about_a_mistaken_deny_rule(
     rule = {"resource": "job", "name": "pay-*, hr-*", "actions": ["read"], "effect": "deny"}
     served.node._catalogue.writer.write(PutPolicy("look", [rule], None), OPERATOR)
     assert "Warning: rule 1 of policy look may deny nothing" in browser.get("/access").text
+
+
+def test_permission_check_needs_a_quorum(
+    served: ServedNode, browser: ConsoleBrowser, cli: Cli
+) -> None:
+    served.node.acl.put_policy("look", [{"resource": "job", "name": "*", "actions": ["read"]}])
+    served.node.acl.put_token("auditor", ["look"])
+    served.node.replicator.go_read_only()
+    text = browser.get("/access?token=auditor&action=read&what=job/web").text
+    command = "heroctl acl can --allow-stale -- auditor read job/web"
+    assert command in text and "look allows it" not in text
+    assert cli("acl", "can", f"--addr=unix:{served.socket}", *command.split()[3:]).out.startswith(
+        "yes"
+    )
