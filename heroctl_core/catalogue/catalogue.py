@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..base.refusals import RefusalCounter
@@ -41,6 +42,7 @@ from .records.backup_actions import BackupCommands, refuse_backup_commands
 from .records.backup_store import Backups
 from .records.declarations import RESTORED, UPGRADED
 from .records.milestones import read_milestone
+from .request_fingerprints import compute_fingerprint
 from .resources.ingress import Ingress
 from .resources.jobs import Jobs
 from .resources.nodes import Nodes
@@ -75,7 +77,7 @@ class Catalogue(ResourceServices):
 
     `seals` returns the current keyring. It is called for each secret, so a restored keyring takes
     effect immediately. `entropy` returns random bytes. While `trusts_derived_ca` returns true,
-    members cannot be revoked.
+    members cannot be revoked. `derive_key` returns the cluster key's subkey for a label.
     """
 
     def __init__(
@@ -88,8 +90,10 @@ class Catalogue(ResourceServices):
         extensions: Iterable[Extension] = (),
         trusts_derived_ca: Callable[[], bool] = lambda: False,
         open_backup_commands: Callable[[Actor], BackupCommands] = refuse_backup_commands,
+        derive_key: Callable[[str], bytes] = str.encode,
     ) -> None:
-        self.writer = CommandWriter(replicator, entropy, deadline_s)
+        fingerprint = partial(compute_fingerprint, derive_key=derive_key, get_keyring=seals)
+        self.writer = CommandWriter(replicator, entropy, deadline_s, fingerprint)
         self.reader = StateReader(replicator, deadline_s)
         self.refusals = RefusalCounter()
         self.jobs = Jobs(self.writer, self.reader)

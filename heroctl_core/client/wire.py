@@ -17,7 +17,7 @@ from urllib.parse import quote, unquote, urlencode
 from .. import limits
 from ..base import quoting
 from ..base.hidden_values import HiddenBytes
-from ..base.request_ids import normalize_request_id
+from ..base.request_ids import GeneratedId, format_key, normalize_request_id
 from ..errors import (
     REJECT_REASONS,
     CommandRejected,
@@ -189,12 +189,12 @@ def build_call(
     sent_id = None
     if not is_read:
         sent_id = new_request_id() if request_id is None else normalize_request_id(request_id)
-        if type(sent_id) is not bytes or len(sent_id) != 16:
+        if not isinstance(sent_id, bytes) or len(sent_id) != 16:
             raise CommandRejected(
                 "invalid",
                 "invalid request_id: a request id has 16 bytes, or is text such as a UUID",
             )
-        lines += f"Idempotency-Key: {sent_id.hex()}\r\n"
+        lines += f"Idempotency-Key: {format_key(sent_id)}\r\n"
         if "Content-Type" not in (headers or {}):
             lines += "Content-Type: application/json\r\n"
     if expect is not None:
@@ -245,7 +245,7 @@ def new_request_id() -> bytes:
     The first byte is 0xff, which tells nodes that the key contains no timestamp. A timestamp from a
     wrong client clock would make every write appear expired.
     """
-    return b"\xff" + os.urandom(15)
+    return GeneratedId(b"\xff" + os.urandom(15))
 
 
 def build_path(*parts: str) -> str:

@@ -85,6 +85,8 @@ UNAUDITED_KINDS: Final = _collect_command_kinds(
     *(locks.TakeLock, locks.DropLocks, locks.HoldLock, locks.ReleaseLock),
     *(cluster.StageEmptyRows, c.PutNodeStatus, c.StageChanges),
 )
+# The audit log shows these variants as the plain write that their caller has asked for.
+_SHOWN_AS: Final = {c.ClaimIngress.kind: c.PutIngress.kind, c.PutSecretValue.kind: c.PutSecret.kind}
 _TOKEN_KINDS: Final = _collect_command_kinds(acl.PutToken, acl.Bootstrap)
 SECURITY_KINDS: Final = _collect_command_kinds(
     *(acl.PutPolicy, acl.DeletePolicy, acl.PutToken, acl.DeleteToken, acl.PutRole, acl.DeleteRole),
@@ -235,8 +237,7 @@ def describe_action(kind: int, subject: object) -> list[str]:
         return [f"add member {str(subject).removeprefix(NEW_MEMBER_PREFIX)}"]
     if kind == cluster.SaveSnapshot.kind and str(subject).startswith(KEY_CHANGE_PREFIX):
         return [f"change key {str(subject).removeprefix(KEY_CHANGE_PREFIX)}"]
-    if kind == c.ClaimIngress.kind:
-        kind = c.PutIngress.kind  # That is what the caller has asked for.
+    kind = _SHOWN_AS.get(kind, kind)
     # After a downgrade, the log may contain records of commands that this release does not know.
     command = "Restore" if kind == RESTORE else getattr(KINDS.get(kind), "__name__", "Command")
     name_parts = re.findall("[A-Z][a-z]+", command)

@@ -176,6 +176,15 @@ class PutSecret(Command):
     expect: int | None = None
 
 
+@command(62, since_schema=12)
+class PutSecretValue(Command):
+    """Write a secret like PutSecret, and keep the metadata that it has."""
+
+    name: str
+    sealed: bytes
+    expect: int | None = None
+
+
 @command(4, "secret", since_schema=3)
 class DeleteSecret(Deletion):
     """Delete a secret."""

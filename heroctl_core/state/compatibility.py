@@ -19,7 +19,16 @@ from .lock_commands import TakeLock
 # For each command version: the schema that a voter needs to apply it, and the newest schema whose
 # commands it can carry. A release that adds a command or a field appends a row with the next schema
 # in both places.
-_VERSIONS: Final = {1: (3, 7), 2: (3, 7), 3: (8, 9), 4: (9, 9), 5: (10, 10), 6: (11, 11)}
+_VERSIONS: Final = {
+    1: (3, 7),
+    2: (3, 7),
+    3: (8, 9),
+    4: (9, 9),
+    5: (10, 10),
+    6: (11, 11),
+    7: (12, 12),
+    8: (12, 12),
+}
 
 VERSION: Final[int] = max(_VERSIONS)
 SCHEMA: Final[int] = _VERSIONS[VERSION][0]
@@ -31,7 +40,9 @@ LOCKS_SCHEMA: Final[int] = TakeLock.since_schema  # These nodes also understand 
 # Nodes with this schema protect allocations, and record the revisions of statuses and restores.
 ALLOCATIONS_SCHEMA: Final = 9
 EFFECTS_VERSION: Final = 5  # Extension calls of an older version run as in release 0.6.0.
-STAGED_EFFECTS_VERSION: Final = 6  # These effects include the rows staged just before them.
+# These effects include the rows staged just before them. The second can carry a fingerprint.
+STAGED_EFFECTS_VERSIONS: Final = (6, 8)
+FINGERPRINT_VERSION: Final = 7  # These commands can carry the fingerprint of their request.
 AUDIT_NAMES_VERSION: Final = 6  # These commands can carry names for their audit record.
 ROW_LIMIT_EXEMPT_VERSION: Final = 6  # Locks and backup records may then exceed the row limit.
 SCHEMA_BY_VERSION: Final = {version: needed for version, (needed, _) in _VERSIONS.items()}

@@ -13,11 +13,13 @@ from .commands import EXPECT, CallExtension, Command, CommitEffects, PutJobStatu
 from .compatibility import (
     AUDIT_NAMES_VERSION,
     EFFECTS_VERSION,
+    FINGERPRINT_VERSION,
     LEGACY_BODIES,
     MAY_NEED_NEWER_VERSION,
     OLDEST_WRITTEN_VERSION,
     SCHEMA_BY_KIND,
     SCHEMA_BY_VERSION,
+    STAGED_EFFECTS_VERSIONS,
     choose_command_version,
 )
 from .compatibility import LOCKS_SCHEMA as LOCKS_SCHEMA
@@ -29,6 +31,8 @@ from .extensions import PREFIX
 REQUEST_ID_BYTES: Final = 16
 _STAMP_BYTES: Final = 6  # In a request id, 10 random bytes follow the timestamp.
 _STAMP_RANGE_MS: Final = 7 * 24 * 3600 * 1000
+FINGERPRINT_KEY_DIGITS: Final = 4  # A fingerprint starts with the id of the key that made it.
+_FINGERPRINT_END: Final = "\1"  # A fingerprint precedes the source.
 
 # Where an encoded command has its first parts, which can therefore be read without decoding it. The
 # list header, the kind and the version take one byte each, and the id's own header takes two.
@@ -92,10 +96,12 @@ def encode_parts(
     body: list[Any],
     *,
     is_upgraded: bool = False,
+    fingerprint: str = "",
 ) -> bytes:
     """Encode an envelope as the msgpack list [kind, version, id, ms, actor, source, body].
 
     `is_upgraded` means that every member has schema 9. A job status then records its revision.
+    A `fingerprint` needs schema 12.
 
     Raises:
         TypeError: msgpack cannot encode the type of a value.
@@ -106,6 +112,9 @@ def encode_parts(
         version = choose_command_version(kind, body)
     if is_upgraded and kind == PutJobStatus.kind:
         version = max(version, 4)
+    if fingerprint:
+        version = max(version, FINGERPRINT_VERSION)
+        source = _join_source(fingerprint, source)
     return pack([kind, version, request_id, request_ms, actor, source, body])
 
 
@@ -116,19 +125,50 @@ def raise_version(data: bytes, min_version: int) -> bytes:
 
 
 def replace_command(
-    data: bytes, command: CallExtension | CommitEffects, version: int = EFFECTS_VERSION
+    data: bytes, command: CallExtension | CommitEffects, *, is_staged: bool = False
 ) -> bytes:
     """Encode the request of an encoded call again, with the command that a node chose for it."""
     kind, body = to_operation(command)
-    _, _, request_id, request_ms, actor, source, _ = decode_parts(data)
+    _, version, request_id, request_ms, actor, source, _ = decode_parts(data)
+    plain, with_fingerprint = (
+        STAGED_EFFECTS_VERSIONS if is_staged else (EFFECTS_VERSION, FINGERPRINT_VERSION)
+    )
+    version = with_fingerprint if split_source(version, source)[0] else plain
     return pack([kind, version, request_id, request_ms, actor, source, body])
 
 
 def add_audit_names(data: bytes, names: AuditNames) -> bytes:
     """Encode a command again, with names for its audit record."""
     kind, version, request_id, request_ms, actor, source, body = decode_parts(data)
+    fingerprint, address = split_source(version, source)
+    source = _join_source(fingerprint, names.append_to(address))
     version = max(version, AUDIT_NAMES_VERSION)
-    return pack([kind, version, request_id, request_ms, actor, names.append_to(source), body])
+    return pack([kind, version, request_id, request_ms, actor, source, body])
+
+
+def _join_source(fingerprint: str, source: str) -> str:
+    return f"{fingerprint}{_FINGERPRINT_END}{source}" if fingerprint else source
+
+
+def split_source(version: int, source: str) -> tuple[str, str]:
+    """Return the fingerprint in an envelope's source field, which may be empty, and the rest."""
+    if version < FINGERPRINT_VERSION or _FINGERPRINT_END not in source:
+        return "", source
+    fingerprint, _, rest = source.partition(_FINGERPRINT_END)
+    return fingerprint, rest
+
+
+def read_fingerprint(data: bytes) -> str:
+    """Return the fingerprint of an encoded command's request, or "" if it has none."""
+    if data[VERSION_OFFSET] < FINGERPRINT_VERSION:
+        return ""
+    _, version, *_, source, _ = decode_parts(data)
+    return split_source(version, source)[0]
+
+
+def are_different_writes(first: str, second: str) -> bool:
+    """Check whether two fingerprints prove that their writes differ, which needs the same key."""
+    return first != second and first[:FINGERPRINT_KEY_DIGITS] == second[:FINGERPRINT_KEY_DIGITS]
 
 
 _KNOWN_TO_ALL: Final = frozenset(

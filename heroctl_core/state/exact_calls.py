@@ -20,7 +20,7 @@ from .call_effects import (
     write_changes,
 )
 from .commands import CallExtension, CommitEffects, StageChanges
-from .compatibility import EFFECTS_VERSION, STAGED_EFFECTS_VERSION
+from .compatibility import EFFECTS_VERSION
 from .envelope import (
     KIND_OFFSET,
     REQUEST_ID_BYTES,
@@ -172,7 +172,7 @@ def _encode_in_parts(command: bytes, effects: CommitEffects) -> list[bytes]:
     rows = [[key, row] for key, row in effects.changes if row is not None]
     deletions = [[key, row] for key, row in effects.changes if row is None]
     parts = [encode(Envelope(part_id, 0, "", "", part)) for part in _split_rows(rows)]
-    commit = replace_command(command, replace(effects, changes=deletions), STAGED_EFFECTS_VERSION)
+    commit = replace_command(command, replace(effects, changes=deletions), is_staged=True)
     return [*parts, commit]
 
 

@@ -24,6 +24,7 @@ from .commands import (
     PutIngress,
     PutJob,
     PutJobStatus,
+    PutSecretValue,
     PutSetting,
     PutTask,
     Reversion,
@@ -38,7 +39,8 @@ _OWN_SETTINGS: Final = "heroctl/"  # allocations, drains, proxies and what agent
 _RESTART_VARIABLE: Final = "HEROCTL_RESTARTED_AT"  # `heroctl job restart` sets it to the time.
 _RESTART_STAMP_CHARACTERS: Final = 32
 _TABLES: Final = {command: kind.table for command, kind in ROW_COMMANDS.items()} | {
-    ClaimIngress: KINDS["ingress"].table
+    ClaimIngress: KINDS["ingress"].table,
+    PutSecretValue: KINDS["secret"].table,
 }
 _ROUTE_KINDS: Final = (PutIngress.kind, ClaimIngress.kind)
 # No row has shorter metadata, so replacing a row with an equal one under a new name is not growth.

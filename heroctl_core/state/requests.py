@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import crc32, pack, pack_list, unpack
+from .envelope import are_different_writes
 from .outcome import Applied, Outcome, Rejected, StoredResult
 
 _DUMP_BYTES_MAX: Final = 64 * limits.MIB
@@ -32,6 +33,10 @@ _REVISION_BYTES: Final = 8
 _RECORD_BYTES: Final = _ID_BYTES + _REVISION_BYTES
 _CHUNK_ENTRIES: Final = 1024
 _EVICTIONS_PER_WRITE: Final = 64  # After an idle period, evicting everything would take 50 ms.
+REUSED_ID: Final = (
+    "this request id (Idempotency-Key) was already used for a different write, so nothing was "
+    "changed; use a new one for each write"
+)
 
 StoredOutcome = int | Rejected  # An applied outcome is stored as its revision.
 # The bucket number of an applied request, or the id of a rejected one.
@@ -44,7 +49,7 @@ class RequestTable:
     __slots__ = (
         *("_buckets", "_count", "_evicted_count", "_locations", "_oldest_locations", "_oldest_ms"),
         *("_oldest_stamps", "_packed_chunks", "_rejections", "_stamps", "horizon_ms"),
-        *("_evicted_results", "_results", "_results_bytes", "call_times_ms"),
+        *("_evicted_results", "_results", "_results_bytes", "call_times_ms", "_fingerprints"),
     )
 
     def __init__(self) -> None:
@@ -62,17 +67,27 @@ class RequestTable:
         self._results: dict[bytes, bytes] = {}  # of extension calls by request id, oldest first
         self._results_bytes = 0
         self._evicted_results: set[bytes] = set()  # the requests whose result made room
+        self._fingerprints: dict[bytes, str] = {}  # of the writes whose callers chose their ids
         self.call_times_ms: dict[str, int] = {}  # the newest time that each extension has used
 
     def __len__(self) -> int:
         return self._count
 
-    def get_outcome(self, request_id: bytes) -> Outcome | None:
-        """Return the remembered outcome of a request, or None."""
+    def get_outcome(self, request_id: bytes, fingerprint: str = "") -> Outcome | None:
+        """Return the remembered outcome of a request, a conflict for another write, or None."""
         revision = self._find_revision(request_id)
+        outcome: Outcome | None
         if revision is None:
-            return self._rejections.get(request_id)
-        return Applied(revision, self._get_result(request_id))
+            outcome = self._rejections.get(request_id)
+        else:
+            outcome = Applied(revision, self._get_result(request_id))
+        if (
+            fingerprint
+            and outcome is not None
+            and are_different_writes(fingerprint, self._fingerprints.get(request_id, ""))
+        ):
+            return Rejected("conflict", REUSED_ID, outcome.revision)
+        return outcome
 
     def _get_result(self, request_id: bytes) -> StoredResult:
         return False if request_id in self._evicted_results else self._results.get(request_id)
@@ -105,8 +120,17 @@ class RequestTable:
         """Check whether a request is so old that its outcome may have been evicted."""
         return request_ms <= self.horizon_ms or request_ms < now_ms - limits.REQUEST_AGE_MS
 
-    def record(self, request_id: bytes, request_ms: int, now_ms: int, outcome: Outcome) -> None:
+    def record(
+        self,
+        request_id: bytes,
+        request_ms: int,
+        now_ms: int,
+        outcome: Outcome,
+        fingerprint: str = "",
+    ) -> None:
         """Store an outcome, and evict entries that are too old or exceed the size limit."""
+        if fingerprint:
+            self._fingerprints[request_id] = fingerprint
         stored = outcome.revision if type(outcome) is Applied else outcome
         self._insert_outcome(request_id, request_ms, stored)  # type: ignore[arg-type]
         oldest = now_ms - limits.REQUEST_AGE_MS
@@ -139,13 +163,15 @@ class RequestTable:
         self._advance_oldest_chunk()
         location = self._oldest_locations[self._evicted_count]
         if isinstance(location, int):
-            if self._results or self._evicted_results:
+            if self._results or self._evicted_results or self._fingerprints:
                 request_id = self._buckets[location][:_ID_BYTES]
                 self._results_bytes -= len(self._results.pop(request_id, b""))
                 self._evicted_results.discard(request_id)
+                self._fingerprints.pop(request_id, None)
             self._buckets[location] = self._buckets[location][_RECORD_BYTES:]
         else:
             self._rejections.pop(location, None)
+            self._fingerprints.pop(location, None)
         self._count -= 1
         self._evicted_count += 1
         if self._count:
@@ -182,6 +208,7 @@ class RequestTable:
         other._results = self._results.copy()
         other._results_bytes = self._results_bytes
         other._evicted_results = self._evicted_results.copy()
+        other._fingerprints = self._fingerprints.copy()
         other.call_times_ms = self.call_times_ms.copy()
         return other
 
@@ -191,8 +218,9 @@ class RequestTable:
 
     def iter_serialized_parts(self) -> Iterator[bytes]:
         """Yield the result of `to_bytes` in parts, each of which takes little time and memory."""
-        # Older releases cannot read call times or results, which only schema 10 produces.
-        head = [self.horizon_ms, self.call_times_ms] if self.call_times_ms else [self.horizon_ms]
+        head = [self.horizon_ms, self.call_times_ms, self._fingerprints]
+        while len(head) > 1 and not head[-1]:  # A release cannot read the parts of a newer schema.
+            head.pop()
         yield from pack_list(len(head) + 1, head)
         fragments = pack_list(len(self), self._iter_outcome_entries())
         while part := b"".join(islice(fragments, _ENTRIES_PER_PART)):
@@ -203,8 +231,9 @@ class RequestTable:
         """Deserialize the output of `to_bytes`, or raise ValueError."""
         table = cls()
         try:
-            table.horizon_ms, *call_times, entries = unpack(data, max_bytes=_DUMP_BYTES_MAX)
-            table.call_times_ms = dict(*call_times)
+            table.horizon_ms, *maps, entries = unpack(data, max_bytes=_DUMP_BYTES_MAX)
+            table.call_times_ms = dict(*maps[:1])
+            table._fingerprints = dict(*maps[1:])
             for request_id, stamp_ms, revision, *refusal in entries:
                 if type(request_id) is not bytes or len(request_id) != _ID_BYTES:
                     raise TypeError(f"a request id must have {_ID_BYTES} bytes")

@@ -298,6 +298,7 @@ _TRANSACTION_RULES: Final = {
 _RULES: Final[dict[type[c.Command], Rule]] = {
     **_ROW_RULES,
     c.ClaimIngress: ingress.claim_ingress,
+    c.PutSecretValue: secrets.put_secret_value,
     grants.PutPolicy: acl.put_policy,
     grants.DeletePolicy: _build_acl_delete_handler("policy"),
     grants.PutToken: acl.put_token,

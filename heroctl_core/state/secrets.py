@@ -31,6 +31,14 @@ def put_secret(rows: StateRows, body: list[Any]) -> None:
     versions.put(rows, "secrets", name, fields, expect)
 
 
+def put_secret_value(rows: StateRows, body: list[Any]) -> None:
+    """Write a secret, and keep its metadata. The body is [name, sealed, expect]."""
+    name, sealed, expect = body
+    check_name("secret", name)
+    old = rows.get_row("secrets", name, expect)
+    put_secret(rows, [name, sealed, {} if old is None else old["metadata"], expect])
+
+
 def replace_secret_ciphertexts(rows: StateRows, body: list[Any]) -> None:
     """Replace a secret's ciphertexts without changing its revision or notifying watchers.
 

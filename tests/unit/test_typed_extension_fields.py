@@ -29,7 +29,6 @@ from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.state.call_effects import run_call
 from heroctl_core.state.commands import CallExtension, CommitEffects
-from heroctl_core.state.compatibility import EFFECTS_VERSION
 from heroctl_core.state.envelope import Envelope, encode, replace_command
 from heroctl_core.state.extensions import CallRules, Extension, run_extension
 from heroctl_core.state.machine import StateMachine
@@ -539,7 +538,7 @@ def test_call_that_every_member_runs_changes_the_same_bytes_as_older_releases() 
         machine.register([extension])
         call = CallExtension("t", 1, pack_canonical(plain))
         command = encode(Envelope(bytes([index]) * 16, 1, "", "", call))
-        machine.apply(replace_command(command, call, EFFECTS_VERSION), Stamp(index, 1))
+        machine.apply(replace_command(command, call), Stamp(index, 1))
     assert unpack(machine.get("ext-t", "ann")) == {"visits": 2}
 
 

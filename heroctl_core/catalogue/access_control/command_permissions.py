@@ -28,6 +28,7 @@ _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
     acl.DeleteToken: ("delete", "acl"),
     c.AppendMetrics: ("write", "metrics"),
     c.ExpireMetrics: ("delete", "metrics"),
+    c.PutSecretValue: ("write", "secret"),
     c.PutKeyring: ("write", "operator"),
     c.DeleteMetrics: ("delete", "metrics"),
     c.PutJobStatus: ("status", "job"),

@@ -21,6 +21,7 @@ from typing import Final
 from ... import limits
 from ...base.clock import Clock
 from ...errors import HeroctlError, NoLeader, OutcomeUnknown, Overloaded
+from ...state.envelope import are_different_writes, read_fingerprint
 from ...state.outcome import CallFailure, FailedOnLeader, Outcome, Rejected
 from ..interface import COMMIT_BOUNDS_S, WRITE_TIMEOUT_S, CommitTimes
 from .reply import AnyReply, BlockingReply, CallerQueue, OutcomeReceiver, fail_if_pending
@@ -180,9 +181,13 @@ class Proposals:
             return []
         return self.take_batch(max_bytes)
 
-    def resolve(self, request_id: bytes, outcome: Outcome) -> None:
+    def resolve(self, request_id: bytes, outcome: Outcome, fingerprint: str = "") -> None:
         """Record the outcome of an applied command for `notify_callers` to deliver."""
         for write in self._by_id.pop(request_id, ()):
+            if fingerprint and are_different_writes(fingerprint, read_fingerprint(write.command)):
+                # This write only shares the id, and waits for the outcome of its own command.
+                self._by_id.setdefault(request_id, []).append(write)
+                continue
             write.ended = True
             explained = outcome if write.failure is None else _add_failure(outcome, write.failure)
             self._undelivered.append((write.reply, explained, write.deadline_s))

@@ -60,6 +60,7 @@ BODIES: dict[int, st.SearchStrategy[Any]] = {
     1: st.tuples(names, specs, labels, expects),
     2: st.tuples(names, expects),
     3: st.tuples(names, sealed, labels, expects),
+    62: st.tuples(names, sealed, expects),
     4: st.tuples(names, expects),
     5: st.tuples(names, st.lists(rules, max_size=2), expects),
     6: st.tuples(names, expects),

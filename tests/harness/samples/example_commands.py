@@ -77,6 +77,7 @@ _EXAMPLES: list[c.Command] = [
     c.Transaction([to_operation(part) for part in (c.Expectation("jobs", "new", 0), *_TRANSACTED)]),
     c.RevertJob("web", 1),
     c.PutJobStatus("web", pack({"running": 1})),
+    c.PutSecretValue("db", _SEALED),
     c.DeleteSecret("db"),
     c.RevertSecret("db", 1),
     c.ResealSecret("db", [_SEALED, _SEALED]),

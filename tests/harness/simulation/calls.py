@@ -25,7 +25,7 @@ from heroctl_core.raft.health.status import StatusSample
 from heroctl_core.raft.interface import RaftStatus
 from heroctl_core.raft.requests.calls import make_failed_future
 from heroctl_core.state.commands import CallExtension, CommitEffects, StageChanges
-from heroctl_core.state.compatibility import STAGED_EFFECTS_VERSION
+from heroctl_core.state.compatibility import STAGED_EFFECTS_VERSIONS
 from heroctl_core.state.envelope import SCHEMA, read_request_id
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stale, Stamp
 from heroctl_core.state.staged_changes import STAGED_CHANGES
@@ -112,7 +112,7 @@ class CallMachine(WatchedMachine):
 
     def apply(self, command: bytes, stamp: Stamp) -> Outcome:
         self.world.stats["parts applied"] += command[1] == StageChanges.kind
-        if STAGED_CHANGES in self._rows.tables and command[2] != STAGED_EFFECTS_VERSION:
+        if STAGED_CHANGES in self._rows.tables and command[2] not in STAGED_EFFECTS_VERSIONS:
             self.world.stats["parts discarded"] += 1
         call = self.world.calls.get(read_request_id(command))
         if call is not None and command[1] == CallExtension.kind and call.action != "fixed":

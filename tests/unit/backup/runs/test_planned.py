@@ -10,7 +10,7 @@ import pytest
 from heroctl_core.backup.runs.planned import Planned
 from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor
 from heroctl_core.config.model import Backup
-from heroctl_core.errors import Busy, CommandRejected, ReadOnly, RecoveryError, UsageError
+from heroctl_core.errors import Busy, CommandRejected, Conflict, ReadOnly, RecoveryError, UsageError
 from heroctl_core.state.backups import PAUSED
 from tests.harness.backups.backed_up import DAY_MS, BackedUp
 
@@ -43,6 +43,8 @@ def test_run_request_is_idempotent_exclusive_and_audited(node: BackedUp) -> None
         request_id=request_id, actor=replace(OPERATOR, name="alice")
     )
     assert build_planner(node).request_run(request_id=request_id) == asked
+    with pytest.raises(Conflict, match="already used for a different write"):
+        build_planner(node).request_run(accept_older=True, request_id=request_id)
     with pytest.raises(Busy, match="is already requested"):
         build_planner(node).request_run()
     node.planner.run_due()
