@@ -22,7 +22,7 @@ data:
         - ${HEROCTL_NODE}.heroctl.${HEROCTL_NAMESPACE}.svc.cluster.local
     backup:
       enabled: true
-      encryption_key_file: /run/secrets/backup.key
+      encryption_key_file: /run/secrets/heroctl/backup.key
       continuous: {every_s: 60}
       storage:
         type: s3
@@ -31,8 +31,8 @@ data:
         region: us-east-2
         prefix: shop/  # give each deployment its own
         offsite: true
-        access_key_id_file: /run/secrets/s3.id
-        secret_access_key_file: /run/secrets/s3.secret
+        access_key_id_file: /run/secrets/heroctl/s3.id
+        secret_access_key_file: /run/secrets/heroctl/s3.secret
 ---
 # The service for clients. It routes only to nodes that are ready.
 apiVersion: v1
@@ -43,6 +43,7 @@ spec:
   ports: [{name: api, port: 7100}]
 ---
 # The headless service for peers. It gives each pod a DNS name.
+# Never name it like a top-level domain, or the name of a stopped pod could resolve publicly.
 apiVersion: v1
 kind: Service
 metadata: {name: heroctl, labels: {app: heroctl}}
@@ -66,7 +67,8 @@ spec:
   serviceName: heroctl
   replicas: 3
   # One pod at a time is stopped and then replaced. The next follows once that one is ready.
-  updateStrategy: {type: RollingUpdate}
+  # With the feature gate MaxUnavailableStatefulSet, it also waits while any other pod is down.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
   podManagementPolicy: Parallel  # the first start needs all three
   selector: {matchLabels: {app: heroctl}}
   template:
@@ -118,7 +120,8 @@ spec:
             - {name: data, mountPath: /var/lib/heroctl}
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/heroctl, readOnly: true}
-            - {name: secrets, mountPath: /run/secrets, readOnly: true}
+            # A mount at /run/secrets itself would hide the tokens of service accounts.
+            - {name: secrets, mountPath: /run/secrets/heroctl, readOnly: true}
       volumes:
         - name: tmp
           emptyDir: {}

@@ -18,9 +18,10 @@ spec:
   ports: [{name: http, port: 8000}]
 ---
 # The headless service for peers. It gives each pod a DNS name.
+# Keep a hyphen in its name. The name of a stopped pod, such as app-0.app, could otherwise resolve publicly.
 apiVersion: v1
 kind: Service
-metadata: {name: app, labels: {app: app}}
+metadata: {name: app-peers, labels: {app: app}}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true  # no pod is ready until it has found the others
@@ -38,10 +39,11 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: app, labels: {app: app}}
 spec:
-  serviceName: app
+  serviceName: app-peers
   replicas: 3  # one for each entry of PEERS
   # One pod at a time is stopped and then replaced. The next follows once that one is ready.
-  updateStrategy: {type: RollingUpdate}
+  # With the feature gate MaxUnavailableStatefulSet, it also waits while any other pod is down.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
   podManagementPolicy: Parallel  # the default waits for app-0, which cannot become ready alone
   selector: {matchLabels: {app: app}}
   template:
@@ -67,13 +69,13 @@ spec:
           image: registry.example.org/app  # use your own image
           command: [uvicorn, "app:app", --host, 0.0.0.0]
           env:
-            - {name: PEERS, value: "app-0.app:7101 app-1.app:7101 app-2.app:7101"}
+            - {name: PEERS, value: "app-0.app-peers:7101 app-1.app-peers:7101 app-2.app-peers:7101"}
             - {name: LISTEN, value: "0.0.0.0:7101"}
             # Use your own bucket, outside this Kubernetes cluster, and a prefix for each deployment.
             - {name: BACKUP_URL, value: "s3://heroctl-backups/app/"}
             # The heroctl command also reads the following variables.
             - {name: HEROCTL_DATA_DIR, value: /var/lib/app/state}
-            - {name: HEROCTL_KEY_FILE, value: /run/secrets/cluster.key}
+            - {name: HEROCTL_KEY_FILE, value: /run/secrets/heroctl/cluster.key}
             - {name: AWS_DEFAULT_REGION, value: us-east-2}
             - name: AWS_ACCESS_KEY_ID
               valueFrom: {secretKeyRef: {name: app, key: s3.id}}
@@ -101,7 +103,8 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/app}
             - {name: tmp, mountPath: /tmp}
-            - {name: secrets, mountPath: /run/secrets, readOnly: true}
+            # A mount at /run/secrets itself would hide the tokens of service accounts.
+            - {name: secrets, mountPath: /run/secrets/heroctl, readOnly: true}
       volumes:
         - name: tmp
           emptyDir: {}

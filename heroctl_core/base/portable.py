@@ -37,6 +37,11 @@ O_BINARY: Final[int] = getattr(os, "O_BINARY", 0)
 O_NONBLOCK: Final[int] = getattr(os, "O_NONBLOCK", 0)
 PIPE_BUF: Final[int] = getattr(select, "PIPE_BUF", 512)
 
+# Values of the Linux ABI. A Python that was built with old headers does not have their names.
+_O_PATH: Final = 0o10000000
+_CLOCK_BOOTTIME: Final = 7
+_TCP_USER_TIMEOUT: Final = 18
+
 # The events of a Poller. The values are those of epoll.
 READABLE: Final = 0x01
 WRITABLE: Final = 0x04
@@ -170,7 +175,7 @@ def open_entry(name: str, directory_fd: int | None) -> Iterator[tuple[int, int |
     """
     flags = os.O_RDONLY | os.O_NONBLOCK
     if sys.platform == "linux":
-        flags = os.O_PATH
+        flags = _O_PATH
     try:
         fd = os.open(name, flags | os.O_NOFOLLOW, dir_fd=directory_fd)
     except OSError as error:
@@ -220,7 +225,7 @@ def open_memory_file(data: bytes) -> Iterator[str]:
 def seconds_since_boot() -> float:
     """Return the seconds since boot, including time that the machine spent suspended."""
     if sys.platform == "linux":
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
+        return time.clock_gettime(_CLOCK_BOOTTIME)
     # On macOS, CLOCK_MONOTONIC counts suspended time, but time.monotonic does not.
     return time.monotonic() if IS_WINDOWS else time.clock_gettime(time.CLOCK_MONOTONIC)
 
@@ -360,7 +365,7 @@ def shorten_socket_path(path: Path) -> Iterator[str]:
     if len(os.fsencode(path)) <= _SOCKET_PATH_BYTES_MAX:
         yield os.fspath(path)
     elif sys.platform == "linux":
-        directory_fd = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
+        directory_fd = os.open(path.parent, _O_PATH | os.O_DIRECTORY)
         try:
             yield f"/proc/self/fd/{directory_fd}/{path.name}"
         finally:
@@ -413,7 +418,7 @@ def reduce_tcp_latency(sock: socket.socket, unsent_bytes_max: int) -> None:
 def set_unread_timeout(sock: socket.socket, timeout_ms: int) -> None:
     """Make the kernel close a connection whose peer stops reading. Only Linux can do this."""
     if sys.platform == "linux":
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
+        sock.setsockopt(socket.IPPROTO_TCP, _TCP_USER_TIMEOUT, timeout_ms)
 
 
 def set_silence_timeout(sock: socket.socket, timeout_s: float) -> None:
@@ -424,7 +429,7 @@ def set_silence_timeout(sock: socket.socket, timeout_s: float) -> None:
     options = {socket.TCP_KEEPINTVL: 1}
     if sys.platform == "linux":
         options[socket.TCP_KEEPIDLE] = _KEEPALIVE_IDLE_S
-        options[socket.TCP_USER_TIMEOUT] = round(timeout_s * 1000)
+        options[_TCP_USER_TIMEOUT] = round(timeout_s * 1000)
     elif sys.platform == "darwin":
         options[_MACOS_TCP_KEEPALIVE] = _KEEPALIVE_IDLE_S
         options[socket.TCP_KEEPCNT] = math.ceil(timeout_s) - _KEEPALIVE_IDLE_S

@@ -24,16 +24,23 @@ from .redaction import HIDDEN, looks_like_path
 from .text import TextParseError, decode, find_character_error
 
 _QUOTES: Final = ("'", '"', "`")
+_configured_paths: Final[set[Path]] = set()
+
+
+def register_configured_path(path: Path | str) -> None:
+    """Record that a configuration names this secret file, so a credential may stand in for it."""
+    _configured_paths.add(Path(path).absolute())
 
 
 def resolve_credential_path(path: Path | str, environ: Mapping[str, str] | None = None) -> Path:
-    """Return the systemd credential with the same base name as `path`, or else `path`.
+    """Return the systemd credential with the base name of a configured `path`, or else `path`.
 
+    A file that a command, a client or an argument names is always read as given.
     A credential that is just an empty line is ignored. The systemd unit passes one when the file
     does not exist.
     """
     directory = _find_credentials_dir(environ)
-    if directory is not None:
+    if directory is not None and Path(path).absolute() in _configured_paths:
         credential = directory / Path(path).name
         if credential.is_file() and credential.stat().st_size > 1:
             return credential

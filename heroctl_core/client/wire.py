@@ -28,6 +28,7 @@ from ..errors import (
     UsageError,
 )
 from ..released_messages import parse_unknown_route
+from ..state.names import find_name_error
 from .intermediaries import describe_response, is_from_node, parse_retry_after
 from .request_rules import BATCHABLE_WRITES, NODE_BOUND_REQUESTS, REPEATABLE_WRITES, URGENT_REQUESTS
 from .response_parser import MalformedResponse, ResponseHead
@@ -36,6 +37,7 @@ MAX_LAG_S: Final = 10.0  # A stream leaves a node that is further behind the clu
 _DEFAULT_PARAMETER: Final = ("consistency", "linearizable")
 _METHODS: Final = ("GET", "PUT", "POST", "DELETE")
 _PATH: Final = re.compile(r"/[\x21-\x7e]*")
+_DOT_SEGMENT: Final = re.compile(r"(?:^|[/\\])\.{0,2}(?:\Z|[/\\])")
 _UNRESERVED: Final = re.compile(r"[A-Za-z0-9_.~-]+")  # Matching is faster than quoting.
 _HEADER: Final = re.compile(r"[\x20-\x7e]*")
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
@@ -259,9 +261,13 @@ def build_path(*parts: str) -> str:
 
     Raises:
         UsageError: A part is empty or cannot be encoded as UTF-8.
+        Invalid: The last part has a segment that is empty, "." or "..". A proxy could resolve
+            it, and so send the request to another object.
     """
     if "" in parts:
         raise UsageError("the name is empty", hint="check for an unset shell variable")
+    if parts and _DOT_SEGMENT.search(name := parts[-1]):
+        raise CommandRejected("invalid", f"name {quoting.quote(name)} {find_name_error(name)}")
     try:
         return "/v1/" + "/".join([p if _UNRESERVED.fullmatch(p) else quote(p, "") for p in parts])
     except UnicodeEncodeError as error:  # A command-line argument can contain arbitrary bytes.

@@ -18,7 +18,7 @@ from ..base.group_access import reset_data_directory_modes
 from ..base.hidden_values import HiddenDict, HiddenText
 from ..base.json_text import HIDDEN
 from ..base.json_text import Path as KeyPath
-from ..base.secret_files import is_secret_file_exposed
+from ..base.secret_files import is_secret_file_exposed, register_configured_path
 from ..base.text import check_name
 from ..errors import ConfigError
 from . import model
@@ -131,6 +131,7 @@ def load_tree(tree: Mapping[str, Any], name: str) -> model.Config:
     if problems := document.problems or validator.problems:
         lines = [f"{name}: {format_key_path(path)}: {message}" for _, path, message in problems]
         raise ConfigError("\n".join(lines))
+    _register_secret_files(document)
     return _build_config(blocks, document, name)
 
 
@@ -292,6 +293,7 @@ def _validate_document(
     blocks = validator.read_keys(model.Config, tree, ())
     reported_paths = {path for _, path, _ in document.problems}
     problems = document.problems + [p for p in validator.problems if p[1] not in reported_paths]
+    _register_secret_files(document)
     if not problems and _find_secret_files_readable_by_others(document):
         reset_data_directory_modes(blocks["node"].data_dir)  # The files may be in there.
     problems += _find_secret_files_readable_by_others(document)
@@ -324,15 +326,24 @@ def _find_non_loopback_addresses(
     return problems
 
 
+def _list_secret_files(document: ParsedDocument) -> Iterator[tuple[KeyPath, str]]:
+    for path, value in walk_scalars(document.value):
+        key = next((p for p in reversed(path) if isinstance(p, str)), "")
+        if key.endswith("_file") and key not in _PUBLIC_FILES and isinstance(value, str):
+            yield path, value
+
+
+def _register_secret_files(document: ParsedDocument) -> None:
+    for _, file in _list_secret_files(document):
+        register_configured_path(file)
+
+
 def _find_secret_files_readable_by_others(
     document: ParsedDocument,
 ) -> list[tuple[tuple[int, int], KeyPath, str]]:
     """Report each key or secret file that users other than its owner can read."""
     problems = []
-    for path, value in walk_scalars(document.value):
-        key = next((p for p in reversed(path) if isinstance(p, str)), "")
-        if not key.endswith("_file") or key in _PUBLIC_FILES or not isinstance(value, str):
-            continue
+    for path, value in _list_secret_files(document):
         if is_secret_file_exposed(value):
             message = (
                 f"{value} can be read by others; allowed: chmod 600 {shell_quote(Path(value))}"

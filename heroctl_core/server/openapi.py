@@ -103,6 +103,8 @@ def _build_openapi_operation(route: Route) -> dict[str, Any]:
     response = _add_default_schema_title(route.response, f"{title}Answer") or (
         to_json_schema(Any if content == "application/json" else str)
     )
+    if content == wire.SNAPSHOT_TYPE:  # A generated client would decode any other string as text.
+        response = _BYTES
     operation: dict[str, Any] = {
         "operationId": route.id,
         "summary": route.summary,

@@ -20,7 +20,8 @@ _START: Final = f"""
 echo "$0" > /proc/sys/kernel/hostname
 mount --bind hosts /etc/hosts
 mount -t tmpfs -o mode=755 tmpfs /run
-cp -r secrets /run && chgrp -R {FS_GROUP} /run/secrets && chmod -R a=,ug=rX /run/secrets
+mkdir /run/secrets && cp -r secrets /run/secrets/heroctl
+chgrp -R {FS_GROUP} /run/secrets && chmod -R a=,ug=rX /run/secrets
 mkdir /run/app && mount --bind "$0" /run/app
 for path in / /run /tmp /var/tmp; do
   mount -o remount,bind,ro "$(stat -c %m $path)"
@@ -43,7 +44,7 @@ class Pod:
     """A volume, and containers that can write nowhere else. It needs root.
 
     Their user id has no name and no HOME. The volume is their working directory, and
-    /run/app. The files in `secrets` are mounted in /run/secrets, as a Secret is.
+    /run/app. The files in `secrets` are mounted in /run/secrets/heroctl, as a Secret is.
     """
 
     def __init__(self, directory: Path, name: str = "app-0") -> None:
@@ -54,7 +55,8 @@ class Pod:
         self.volume.mkdir()
         self.secrets.mkdir(exist_ok=True)
         app = name.rpartition("-")[0]
-        names = " ".join(f"{app}-{number} {app}-{number}.{app}" for number in range(5))
+        domains = ("", f".{app}", f".{app}-peers")
+        names = " ".join(f"{app}-{number}{domain}" for number in range(5) for domain in domains)
         (directory / "hosts").write_text(f"127.0.0.1 localhost {names}\n")
 
     @contextmanager

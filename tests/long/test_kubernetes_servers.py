@@ -51,7 +51,7 @@ def create_pods(
 
 def build_environment(name: str) -> dict[str, str]:
     return {
-        "HEROCTL_CONFIG": f"/run/secrets/{name}.yaml",
+        "HEROCTL_CONFIG": f"/run/secrets/heroctl/{name}.yaml",
         "HEROCTL_NODE": name,
         "HEROCTL_NAMESPACE": "shop",
     }

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from ...base.hosts import find_interpreter
 from ...base.portable import raise_oom_score
+from ...base.secret_files import resolve_credential_path
 from ...catalogue.records.backup_records import Check
 from ...client.wire import parse_problem
 from ...errors import NodeFault
@@ -92,7 +93,7 @@ class ScratchNode:
 
     def __init__(self, key_files: Sequence[Path], spool_dir: Path) -> None:
         """Use `key_files` to decrypt archives, and create the node's directory in `spool_dir`."""
-        self._key_files = key_files
+        self._key_files = list(map(resolve_credential_path, key_files))
         self._spool_dir = spool_dir
         self._process = ScratchProcess()
         self.close = self._process.close  # A test that is interrupted by this has no verdict.
@@ -111,7 +112,7 @@ class ScratchReplayer:
 
     def __init__(self, key_files: Sequence[Path]) -> None:
         """Use `key_files` for the snapshot, the change segments and the new archive."""
-        self._key_files = key_files
+        self._key_files = list(map(resolve_credential_path, key_files))
         self._process = ScratchProcess()
         self.close = self._process.close
 

@@ -29,6 +29,7 @@ from heroctl_core.node.backups.services import NodeBackups
 from heroctl_core.raft.log.disk import Disk
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.outcome import Applied
+from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.sites.three_nodes import DEADLINE_S
 
@@ -194,3 +195,13 @@ def test_node_opens_again_after_ctrl_c_while_it_was_built(tmp_path: Path) -> Non
         node.settings.put("a", 1)
         assert node.settings.get("a").value == 1
     assert interrupted.traceback
+
+
+def test_other_version_of_pysyncobj_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("heroctl_core.raft.consensus.pysyncobj_adapter.VERSION", "0.3.15")
+    with pytest.raises(NodeFault, match=r"pysyncobj 0\.3\.15 is installed") as caught:
+        ControlPlane.open(data_dir=tmp_path / "state")
+    assert f'"{str(caught.value.hint).split()[-1]}"' in (ROOT / "pyproject.toml").read_text()
+    assert not (tmp_path / "state").exists()

@@ -236,3 +236,17 @@ with ControlPlane.open(data_dir="state", key_file="key", listen=sys.argv[1], boo
     key = tmp_path / "key"
     with ControlPlane.open(data_dir=state, key_file=key, listen=listen) as node:
         assert [job.name for job in node.jobs.list()] == ["saved"]
+
+
+def test_python_that_was_built_with_old_linux_headers_works(tmp_path: Path) -> None:
+    program = """
+import os, socket, time
+del os.O_PATH, time.CLOCK_BOOTTIME, socket.TCP_USER_TIMEOUT
+from heroctl_core import ControlPlane, connect, generate_key_file
+generate_key_file("key")
+os.mkdir("backups")
+options = {"data_dir": "x" * 110, "key_file": "key", "backup": os.path.abspath("backups")}
+with ControlPlane.open(socket=True, **options) as cp, connect(**options).lock("a"):
+    print(cp.backups.run().state)
+"""
+    assert run_python(tmp_path, {}, program).stdout == "done\n"

@@ -93,6 +93,22 @@ def test_pods_find_each_other_before_they_are_ready(documents: list[dict[str, An
     assert services[spec["serviceName"]]["publishNotReadyAddresses"]
 
 
+def test_names_of_embedded_pods_cannot_resolve_outside_the_cluster() -> None:
+    """No top-level domain has a hyphen, except those that begin with xn--."""
+    service = EMBEDDED[-1]["spec"]["serviceName"]
+    assert "-" in service and not service.startswith("xn--")
+    for file in ("kubernetes.yaml", "Caddyfile"):
+        text = (ROOT / "examples/statefulset" / file).read_text()
+        assert set(re.findall(r"app-\d\.([\w.-]+):", text)) == {service}
+
+
+@pytest.mark.parametrize("documents", [KUBERNETES, EMBEDDED], ids=["server", "embedded"])
+def test_secret_leaves_room_for_service_account_tokens(documents: list[dict[str, Any]]) -> None:
+    (container,) = documents[-1]["spec"]["template"]["spec"]["containers"]
+    token = Path("/run/secrets/kubernetes.io/serviceaccount")
+    assert not any(token.is_relative_to(mount["mountPath"]) for mount in container["volumeMounts"])
+
+
 def test_only_the_service_for_reads_routes_to_pods_that_are_not_ready() -> None:
     services = {d["metadata"]["name"]: d["spec"] for d in EMBEDDED if d["kind"] == "Service"}
     assert "publishNotReadyAddresses" not in services["app-http"]
@@ -197,7 +213,7 @@ def test_kubernetes_backs_up_with_files_of_its_secret(
     assert loaded.config.backup.enabled and loaded.config.backup.storage and not loaded.warnings
     assert loaded.config.cluster.recover and loaded.config.backup.continuous
     paths = [value for _, value in flatten_config(loaded.config) if isinstance(value, Path)]
-    needed = {path.name for path in paths if path.parent == Path("/run/secrets")}
+    needed = {path.name for path in paths if path.parent == Path("/run/secrets/heroctl")}
     present = {path.name for path in kubernetes_secret.iterdir()}
     assert needed == present == {"backup.key", "s3.id", "s3.secret"}
 

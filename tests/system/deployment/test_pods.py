@@ -32,7 +32,7 @@ assert not any(os.access(path, os.W_OK) for path in ("/tmp", "/var/tmp"))
 os.makedirs("far", exist_ok=True)
 os.chdir("/")  # Python would otherwise put temporary files in the working directory.
 cp = heroctl_core.connect(
-    data_dir="/run/app/state", key_file="/run/secrets/cluster.key", backup="/run/app/far"
+    data_dir="/run/app/state", key_file="/run/secrets/heroctl/cluster.key", backup="/run/app/far"
 )
 cp.task("report", cron="0 3 * * *")(lambda run: None)
 with cp.lock(sys.argv[1]):
@@ -116,7 +116,7 @@ class StatefulSet:
             "heroctl-backups", self._s3.bucket
         )
         environment["PEERS"] = " ".join(
-            f"app-{n}.app:{self.raft_ports[n]}" for n in range(replicas)
+            f"app-{n}.app-peers:{self.raft_ports[n]}" for n in range(replicas)
         )
         environment["HEROCTL_DATA_DIR"] = "state"
         environment["LISTEN"] = f"127.0.0.1:{self.raft_ports[number]}"
@@ -129,7 +129,7 @@ class StatefulSet:
         text = text.replace("\n:8000 {", f"\n:{proxy.http_port} {{\nbind 127.0.0.1")
         text = text.replace("app-http:8000", f"localhost:{self.ports[0]}")
         for number, port in enumerate(self.ports):
-            text = text.replace(f"app-{number}.app:8000", f"127.0.0.1:{port}")
+            text = text.replace(f"app-{number}.app-peers:8000", f"127.0.0.1:{port}")
         assert ":8000" not in text
         proxy.file.write_text(text)
         return proxy
@@ -270,7 +270,7 @@ def test_statefulset_grows_and_shrinks_as_documented(tmp_path: Path, s3: S3Serve
     with service.run(0), service.run(1), Client([f"unix:{socket}"]) as client:
 
         def remove_member(number: int) -> None:
-            name = f"app-{number}.app-{service.raft_ports[number]}"
+            name = f"app-{number}.app-peers-{service.raft_ports[number]}"
             wait(lambda: len(client.members.list()) == number or client.members.remove(name))
 
         with service.run(2):
@@ -297,7 +297,7 @@ def test_clustered_example_starts_twice(
     peers = [f"127.0.0.1:{port}" for port in ports[3:]]
     for file in tmp_path.glob("app-*/*.py"):
         text = re.sub(r"(?m)^PEERS = .*", f"PEERS = {peers}", file.read_text())
-        file.write_text(re.sub(r'"\w+\.key"', '"/run/secrets/cluster.key"', text))
+        file.write_text(re.sub(r'"\w+\.key"', '"/run/secrets/heroctl/cluster.key"', text))
     for _ in range(2):
         with ExitStack() as stack:
             for index, pod in enumerate(pods):
@@ -332,6 +332,6 @@ def test_client_example_reaches_its_cluster(
         with pod.run(
             *command.format(port).split(),
             HEROCTL_ADDR=f"http://127.0.0.1:{api}",
-            HEROCTL_TOKEN_FILE="/run/secrets/token",
+            HEROCTL_TOKEN_FILE="/run/secrets/heroctl/token",
         ):
             assert "3" in send_request(port, path)

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core import AsyncClient, Client, CommandRejected, OutcomeUnknown, Unreachable
+from heroctl_core import AsyncClient, Client, CommandRejected, Invalid, OutcomeUnknown, Unreachable
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.pki import create_ca, issue_certificate
 from tests.harness.in_memory.memory_node import ServedNode, serve
@@ -210,6 +210,20 @@ def test_names_survive_the_rewritten_path(documented: DocumentedProxy) -> None:
 
     names = sorted(f"shop{end}" for end in ("/limits", "%2Flimits", "?a=b#c", " +;ü"))
     assert asyncio.run(write_and_list()) == names
+
+
+@pytest.mark.parametrize("name", ["kept//limit", "kept/../../secrets/db", "kept%2F..%2Fkept/limit"])
+def test_proxy_does_not_resolve_a_name_to_another_object(
+    documented: DocumentedProxy, name: str
+) -> None:
+    """The raw path is what curl or a client of an earlier release sends."""
+    with documented.client() as client:
+        client.settings.put("kept/limit", 1)
+        client.secrets.put("db", "password")
+        with pytest.raises(Invalid):
+            client.request("DELETE", f"/v1/settings/{name}")
+        assert client.settings.value("kept/limit") == 1
+        assert client.secrets.get("db").value == b"password"
 
 
 def test_large_snapshot_is_saved_and_restored(documented: DocumentedProxy, tmp_path: Path) -> None:

@@ -7,7 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.base.secret_files import is_secret_file_exposed, read_secret
+from heroctl_core.base.secret_files import (
+    is_secret_file_exposed,
+    read_secret,
+    register_configured_path,
+)
 from heroctl_core.errors import FileFault
 
 SECRET = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY"
@@ -75,5 +79,7 @@ def test_systemd_credential_takes_precedence_and_may_be_group_readable(
     with pytest.raises(FileFault, match="mode 0440"):
         read_secret(path)
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(credentials))
+    assert is_secret_file_exposed(path)  # No configuration names it yet.
+    register_configured_path(path)
     assert read_secret(path) == read_secret(handed_in) == "handed in"
     assert not is_secret_file_exposed(path) and not is_secret_file_exposed(handed_in)

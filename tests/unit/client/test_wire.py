@@ -11,6 +11,7 @@ from heroctl_core.client.wire import (
     EventParser,
     ResponseLost,
     build_call,
+    build_path,
     new_request_id,
     parse_response,
 )
@@ -141,3 +142,13 @@ def test_interrupt_during_parsing_reaches_the_caller(
     monkeypatch.setattr(ResponseParser, callback, interrupt)
     with pytest.raises(error):
         ResponseParser().feed(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}")
+
+
+@pytest.mark.parametrize("name", ["a//b", "a/../../secrets/db", "..", ".", "a/", "/a", "a\\..\\b"])
+def test_name_that_a_proxy_could_resolve_is_never_sent(name: str) -> None:
+    with pytest.raises(CommandRejected, match="name "):
+        build_path("metrics", name)
+
+
+def test_dots_within_a_segment_are_sent() -> None:
+    assert build_path("metrics", "a..b/.c") == "/v1/metrics/a..b%2F.c"

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_core.base.secret_files import resolve_credential_path
 from heroctl_core.config import load, model
 from heroctl_core.crypto.keys import BackupKey
 from tests.harness.config_files import list_config_errors, write_config
@@ -63,7 +64,11 @@ def test_key_file_is_accepted_with_systemd_credentials(
         (folder / "backup.key").chmod(0o644)
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(credentials))
     text = f"backup: {{encryption_key_file: [{tmp_path}/backup.key]}}"
-    assert load.load(write_config(tmp_path, text)).backup.encryption_key_file
+    (configured,) = load.load(write_config(tmp_path, text)).backup.encryption_key_file
+    assert resolve_credential_path(configured) == credentials / "backup.key"
+    assert resolve_credential_path(tmp_path / "vault/backup.key") == tmp_path / "vault/backup.key"
+    load.load_tree({"backup": {"encryption_key_file": f"{tmp_path}/shared/backup.key"}}, "shared")
+    assert resolve_credential_path(tmp_path / "shared/backup.key") == credentials / "backup.key"
 
 
 def test_recipients_are_validated_on_load(tmp_path: Path) -> None:

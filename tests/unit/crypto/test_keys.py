@@ -17,7 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heroctl_core.base.files import write_atomic
-from heroctl_core.base.secret_files import resolve_credential_path
+from heroctl_core.base.secret_files import register_configured_path, resolve_credential_path
 from heroctl_core.crypto.keys import (
     BackupKey,
     KeyUnwrapError,
@@ -133,6 +133,9 @@ def test_systemd_credential_takes_precedence(tmp_path: Path) -> None:
     path = key_file(tmp_path, TEXT)
     assert load_key_file(path, environ) == BackupKey(RAW)
     key_file(credentials, base64.b64encode(bytes(32)), mode=0o440)
+    assert load_key_file(path, environ) == BackupKey(RAW)  # No configuration names it yet.
+    register_configured_path(path)
+    register_configured_path(tmp_path / "gone" / "backup.key")
     assert resolve_credential_path(path, environ) == credentials / "backup.key"
     assert load_key_file(path, environ) == other
     assert load_key_file(tmp_path / "gone" / "backup.key", environ) == other

@@ -52,6 +52,18 @@ def document(served: ServedNode) -> dict[str, Any]:
     return dict(inline_references(described))
 
 
+def test_every_body_that_is_not_text_is_binary(document: dict[str, Any]) -> None:
+    formats = [
+        described["schema"].get("format")
+        for methods in document["paths"].values()
+        for operation in methods.values()
+        for body in (operation["responses"]["200"], operation.get("requestBody", {}))
+        for media_type, described in body.get("content", {}).items()
+        if not media_type.startswith(("text/", "application/json"))
+    ]
+    assert formats == ["binary"] * 5
+
+
 def test_every_route_is_described(document: dict[str, Any]) -> None:
     described = {
         (method.upper(), path): operation
