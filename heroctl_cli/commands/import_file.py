@@ -116,12 +116,9 @@ def _deliver(
     if apply:
         loaded = [ResourceDocument(name, body["kind"], body["name"], body) for body in documents]
         with connection.connect(addr) as client:
-            secrets = (document for document in loaded if document.kind == "secret")
-            if not all(preserve_secret_metadata(client, secret) for secret in secrets):
-                output.warn(
-                    "the token may not list secrets, so a secret that is replaced loses its "
-                    "metadata, including the jobs that may use it"
-                )
+            for document in loaded:
+                if document.kind == "secret":
+                    preserve_secret_metadata(client, document)
         apply_loaded_documents(addr, LoadedDocuments(loaded, files=1))
     elif path:
         write_atomic(path, "---\n".join(map(dump, documents)).encode(), overwrite=False)

@@ -12,18 +12,19 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 
 from heroctl_core import Client, limits
 from heroctl_core.base.files import wrap_os_errors
-from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.formatting import quote_last_argument, shell_quote
 from heroctl_core.base.json_text import load as load_json
 from heroctl_core.base.json_text import looks_like_json
 from heroctl_core.base.secret_files import check_is_path_not_secret
 from heroctl_core.base.text import TextParseError
-from heroctl_core.errors import CommandRejected, UsageError
+from heroctl_core.client.typed_api import TypedApi
+from heroctl_core.errors import CommandRejected, NotFound, UsageError
 from heroctl_core.toolkit.jobs import describe_unsharing, is_shared_with_job
 
-from ..cluster import connection
 from ..terminal import output
 from .examples import CommandWithExample
 from .reading import ResourceDocument
@@ -34,6 +35,7 @@ _JSON_LITERALS: Final = {
     **dict.fromkeys(("false", "no", "off"), "false"),
     "null": "null",
 }
+_TEXT_WITH_LINE_BREAK: Final = re.compile(r"[^\x00-\x08\n-\x1f\ufffd]*[\r\n]+")
 _MAX_QUOTED_LENGTH: Final = 200
 _JSON_WRAPPING: Final = re.compile(
     r"(?:[\s\ufeff]|(?:#|//|---|```)[^\n]*\n|/\*(?s:.*?)\*/|['`](?=[\[{]))*"
@@ -62,14 +64,16 @@ def add_inline_value_options(put: click.Command, kind: str) -> None:
             "starts with a dash. Use - as VALUE or FILE to read stdin."
         )
         return
-    help_text = "Store this file's exact contents as the secret NAME. Use - for stdin."
+    help_text = "Store this file as the secret NAME, and keep its metadata. Use - for stdin."
     put.params.append(
         click.Option(["--from-file"], type=click.Path(allow_dash=True), help=help_text)
     )
+    help_text = "Store a file of one line together with its line break."
+    put.params.append(click.Option(["--keep-newline"], is_flag=True, help=help_text))
 
 
 def build_inline_document(
-    kind: str, sources: Sequence[str], arguments: Mapping[str, str | None]
+    kind: str, sources: Sequence[str], arguments: Mapping[str, Any]
 ) -> ResourceDocument | None:
     """Return the document given by the arguments, or None if -f is used instead.
 
@@ -77,7 +81,7 @@ def build_inline_document(
         UsageError: The arguments are incomplete, or are combined with -f.
     """
     is_secret = kind == "secret"
-    if sources and set(arguments.values()) <= {None}:
+    if sources and set(arguments.values()) <= {None, False}:
         for source in sources if is_secret else ():
             _check_secret_argument_is_path(source)
         return None
@@ -90,9 +94,9 @@ def build_inline_document(
             "with -f",
             hint=f"heroctl {kind} put NAME {value_usage}, or: heroctl {kind} put -f FILE",
         )
-    return (
-        _build_secret_document(name, value) if is_secret else _build_setting_document(name, value)
-    )
+    if is_secret:
+        return _build_secret_document(name, value, keeps_newline=arguments["keep_newline"])
+    return _build_setting_document(name, value)
 
 
 def _check_secret_argument_is_path(source: str) -> None:
@@ -172,13 +176,32 @@ def _is_json_with_surrounding_text(text: str) -> bool:
     return True
 
 
-def _build_secret_document(name: str, file: str) -> ResourceDocument:
+def _build_secret_document(name: str, file: str, *, keeps_newline: bool) -> ResourceDocument:
     _check_secret_argument_is_path(file)
     value = _read_secret_value(file)
-    if value.count(b"\n") == 1 and value.endswith(b"\n"):
-        output.print_notice("the newline at the end of the file is part of the value")
-    return ResourceDocument(
-        file, "secret", name, {"kind": "secret", "value_base64": b64encode(value).decode()}
+    if not keeps_newline and _TEXT_WITH_LINE_BREAK.fullmatch(value.decode(errors="replace")):
+        raise _build_line_break_error(name, file)
+    return ResourceDocument(file, "secret", name, {"value_base64": b64encode(value).decode()})
+
+
+def _build_line_break_error(name: str, file: str) -> UsageError:
+    """Refuse to guess: a shell drops the line break that a program with `exec` would get."""
+    context = click.get_current_context()
+    is_address_given = context.get_parameter_source("addr") is ParameterSource.COMMANDLINE
+    given = {
+        "addr": context.params["addr"] if is_address_given else None,
+        "context": output.get_settings().context,
+        "expect": context.params["expect"],
+    }
+    options = (f"--{key} {shell_quote(str(v))} " for key, v in given.items() if v is not None)
+    put = f"heroctl secret put {''.join(options)}--from-file"
+    redirection = "" if file == "-" else f" < {shell_quote(file)}"
+    last = quote_last_argument(name)
+    return UsageError(
+        f"{'stdin' if file == '-' else file} is one line, and its line break would be part of "
+        f"secret {name}",
+        hint=f"to store it without: tr -d '\\r\\n'{redirection} | {put} - {last}; "
+        f"to keep it: {put} {shell_quote(file)} --keep-newline {last}",
     )
 
 
@@ -198,22 +221,38 @@ def _read_secret_value(file: str) -> bytes:
     return value
 
 
-def preserve_secret_metadata(client: Client, secret: ResourceDocument) -> bool:
+def write_secret_value(
+    client: Client, secret: ResourceDocument, *, expect: int | None
+) -> dict[str, Any]:
+    """Write the value of `--from-file`, keep the secret's metadata, and return the result."""
+    api = TypedApi(client)
+    try:
+        written = api.put_secret_value(secret.name, secret.body, expect)
+    except NotFound as error:
+        if error._unknown_route is None:
+            raise
+        # The node runs the previous release, which removes whatever a put omits.
+        body = secret.body | {"metadata": _require_secret_metadata(client, secret.name)}
+        written = api.secrets.put(secret.name, body, expect)
+    return {"kind": "secret", "name": secret.name, **written}
+
+
+def preserve_secret_metadata(client: Client, secret: ResourceDocument) -> None:
     """Copy the existing secret's metadata into the document, so that it is preserved.
 
-    The document's own metadata overrides it, except that a job in `jobs` is added to the list. If
-    the caller may not list secrets, leave the document as it is and return False.
+    The document's own metadata overrides it, except that a job in `jobs` is added to the list.
+    A document without any needs no permission to list, because the node refuses it if necessary.
     """
-    existing = _fetch_secret_metadata(client, secret.name)
-    if existing is None:
-        return False
+    if "metadata" in secret.body:
+        existing = _require_secret_metadata(client, secret.name)
+    else:
+        existing = _fetch_secret_metadata(client, secret.name) or {}
     added = secret.body.get("metadata", {})
     if existing.get("jobs") and (job := added.get("jobs")):
         is_listed = is_shared_with_job(existing, job)
         added = added | {"jobs": existing["jobs"] if is_listed else f"{existing['jobs']},{job}"}
     if existing:
         secret.body["metadata"] = existing | added
-    return True
 
 
 def describe_dropped_jobs(client: Client, documents: Iterable[ResourceDocument]) -> list[str]:
@@ -227,11 +266,21 @@ def describe_dropped_jobs(client: Client, documents: Iterable[ResourceDocument])
     return [warning for warning in warnings if warning]
 
 
+def _require_secret_metadata(client: Client, name: str) -> dict[str, str]:
+    if (metadata := _fetch_secret_metadata(client, name)) is None:
+        raise CommandRejected(
+            "denied",
+            f"cannot keep the metadata of secret {name}, because the token may not list secrets",
+            hint="use a token that also has the permission list on that secret",
+        )
+    return metadata
+
+
 def _fetch_secret_metadata(client: Client, name: str) -> dict[str, str] | None:
     """Return a secret's metadata (empty if it is missing), or None if listing is denied."""
     query = {"prefix": name, "limit": 1}
     try:
-        items = connection.allow_stale_reads(client).secrets.list(query)["items"]
+        items = TypedApi(client).secrets.list(query)["items"]
     except CommandRejected as error:
         if error.reason not in ("denied", "invalid"):  # The put reports an invalid name.
             raise

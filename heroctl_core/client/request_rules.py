@@ -5,11 +5,11 @@ Run scripts/generate instead. Each entry is a prefix, and `?` marks the end of a
 
 REPEATABLE_WRITES = (
     "PUT /v1/jobs/", "DELETE /v1/jobs/", "POST /v1/job-revert/", "PUT /v1/job-status/",
-    "PUT /v1/secrets/", "DELETE /v1/secrets/", "POST /v1/secret-revert/", "PUT /v1/settings/",
-    "DELETE /v1/settings/", "POST /v1/setting-revert/", "PUT /v1/acl/policies/",
-    "DELETE /v1/acl/policies/", "PUT /v1/acl/roles/", "DELETE /v1/acl/roles/",
-    "DELETE /v1/acl/tokens/", "PUT /v1/ingress/", "DELETE /v1/ingress/", "PUT /v1/nodes/",
-    "DELETE /v1/nodes/", "PUT /v1/node-status/", "PUT /v1/node-heartbeat/",
+    "PUT /v1/secrets/", "DELETE /v1/secrets/", "POST /v1/secret-revert/", "PUT /v1/secret-value/",
+    "PUT /v1/settings/", "DELETE /v1/settings/", "POST /v1/setting-revert/",
+    "PUT /v1/acl/policies/", "DELETE /v1/acl/policies/", "PUT /v1/acl/roles/",
+    "DELETE /v1/acl/roles/", "DELETE /v1/acl/tokens/", "PUT /v1/ingress/", "DELETE /v1/ingress/",
+    "PUT /v1/nodes/", "DELETE /v1/nodes/", "PUT /v1/node-status/", "PUT /v1/node-heartbeat/",
     "POST /v1/keyring/rotate?", "POST /v1/metrics?", "DELETE /v1/metrics/", "POST /v1/transaction?",
     "POST /v1/check?", "PUT /v1/locks/", "DELETE /v1/locks/", "POST /v1/lock-renewals?",
     "POST /v1/lock-withdrawals?", "DELETE /v1/lock-leases/", "PUT /v1/lock-holds/",

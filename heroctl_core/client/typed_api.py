@@ -193,6 +193,11 @@ class TypedApi:
     def bootstrap_acl(self) -> TokenWrittenJson:
         return self._send("POST", "/v1/acl/bootstrap", {})
 
+    def put_secret_value(
+        self, name: str, body: Mapping[str, object], expect: int | None
+    ) -> WrittenJson:
+        return self._send("PUT", build_path("secret-value", name), body, expect=expect)
+
     def replace_token(
         self, name: str, document: Mapping[str, object], expect: int | None
     ) -> TokenReplacedJson:

@@ -140,9 +140,29 @@ def put_secret(
     value_base64: str | None = None,
     metadata: _Labels = None,
 ) -> Command:
-    """Encrypt and store a secret."""
+    """Encrypt and store a secret. If it has metadata, `metadata` is required and replaces it."""
     data = documents.parse_secret_value(name, value, value_base64)
     return node.secrets.put_command(name, data, metadata=metadata, expect=expect, actor=actor)
+
+
+@operation(
+    "PUT /v1/secret-value/{name:.+}",
+    permission="write on secret",
+    retry=Retry.WITH_KEY,
+    body="secret value",
+)
+def put_secret_value(
+    node: ResourceServices,
+    actor: Actor,
+    name: str,
+    expect: int | None,
+    *,
+    value: str | None = None,
+    value_base64: str | None = None,
+) -> Command:
+    """Encrypt and store a secret's value, and keep its metadata."""
+    data = documents.parse_secret_value(name, value, value_base64)
+    return node.secrets._put_value_command(name, data, expect, actor)
 
 
 @_declare_resource_routes(SettingJson, is_nonblocking=True)

@@ -5,20 +5,18 @@ The log, the network and archives carry only ciphertext.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
 from ... import limits
 from ...base.codec import unpack
-from ...base.formatting import describe_type
+from ...base.formatting import describe_type, shell_quote
 from ...base.hidden_values import HiddenBytes, hide
 from ...base.quoting import as_text
 from ...crypto.sealed import Keyring
-from ...errors import ArchiveError, CommandRejected, Denied
-from ...state.commands import Command, DeleteSecret, PutSecret, RevertSecret
-from ...values.job_secrets import describe_unsharing
+from ...errors import ArchiveError, CommandRejected, Denied, ReadOnly
+from ...state.commands import Command, DeleteSecret, PutSecret, PutSecretValue, RevertSecret
 from ...values.rows import Secret as Secret
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
@@ -32,8 +30,6 @@ from ..values import (
 )
 from ..writes import CommandWriter, document_write
 from .versions import Versioned, find_version
-
-log = logging.getLogger("heroctl.secrets")
 
 
 class Secrets(Versioned[Secret], kind="secret"):
@@ -65,7 +61,8 @@ class Secrets(Versioned[Secret], kind="secret"):
         Args:
             name: The name of the secret.
             value: The secret value. Text is encoded as UTF-8.
-            metadata: Text fields that are stored with the secret and shown in lists.
+            metadata: Text fields that are stored with the secret and shown in lists. They replace
+                the present ones, so they are required if there are any.
             expect: The revision that the row must have, 0 if it must not exist, or None for any.
             actor: The caller who will submit the command.
 
@@ -74,10 +71,47 @@ class Secrets(Versioned[Secret], kind="secret"):
 
         Raises:
             Denied: The actor does not have permission.
-            Invalid: An argument is not valid.
+            Invalid: An argument is not valid, or the secret has metadata and none is given.
             TooLarge: The value is too large.
         """
         value = hide(value)
+        command = self._build_put(name, value, metadata, expect, actor)
+        if metadata is None and expect != 0 and self._read_current_row(name)["metadata"]:
+            raise CommandRejected(
+                "invalid",
+                f"secret {name} has metadata, which this put would remove",
+                hint="pass the metadata again, or metadata={} to remove it; to change only the "
+                f"value: heroctl secret put {shell_quote(name)} --from-file -",
+            )
+        return command
+
+    def _read_current_row(self, name: str) -> Fields:
+        """Return a secret's row as the cluster has it, or that of a missing secret."""
+        with suppress(ReadOnly):  # The write reports that, with advice that suits a write.
+            self._reader.wait_for_barrier("linearizable")
+        return self._reader.find(self._table, name, LOCAL) or {"metadata": {}, "revision": 0}
+
+    def _put_value_command(
+        self, name: str, value: bytes, expect: int | None, actor: Actor
+    ) -> Command:
+        """Build the command that writes a secret's value, and keeps the metadata that it has."""
+        value = hide(value)
+        put = self._build_put(name, value, None, expect, actor)
+        if self._writer.has_schema(PutSecretValue.since_schema):
+            return PutSecretValue(name, put.sealed, expect)
+        # A member runs the previous release. The revision guards against a concurrent change.
+        old = self._read_current_row(name)
+        expect = old["revision"] if expect is None else expect
+        return PutSecret(name, put.sealed, old["metadata"], expect)
+
+    def _build_put(
+        self,
+        name: str,
+        value: bytes | str,
+        metadata: Mapping[str, str] | None,
+        expect: int | None,
+        actor: Actor,
+    ) -> PutSecret:
         # Check the permission first, because the first secret creates the keyring.
         check_permission(actor, "write", "secret", as_text(name))
         check_new_name("secret", name)
@@ -111,12 +145,11 @@ class Secrets(Versioned[Secret], kind="secret"):
     ) -> Written:
         """Encrypt and store a secret, replacing its value and its metadata.
 
-        A warning is logged if this removes `jobs` from the metadata.
-
         Args:
             name: The name of the secret.
             value: The secret value. Text is encoded as UTF-8.
-            metadata: Text fields that are stored with the secret and shown in lists.
+            metadata: Text fields that are stored with the secret and shown in lists. They replace
+                the present ones, so they are required if there are any.
             expect: The revision that the row must have, 0 if it must not exist, or None for any.
             request_id: An idempotency key. Reuse it when you retry the write.
             actor: The caller whose permissions are checked.
@@ -126,11 +159,7 @@ class Secrets(Versioned[Secret], kind="secret"):
         """
         value = hide(value)
         command = self.put_command(name, value, metadata=metadata, expect=expect, actor=actor)
-        old = None if "jobs" in (metadata or {}) else self._reader.find(self._table, name, LOCAL)
-        written = self._write(command, actor, request_id)
-        if old and (warning := describe_unsharing(name, old["metadata"])):
-            log.warning("%s", warning)
-        return written
+        return self._write(command, actor, request_id)
 
     def _read_version(
         self, name: str, version: int | None, consistency: Consistency, actor: Actor

@@ -4,23 +4,17 @@
 from __future__ import annotations
 
 import base64
-import logging
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any
 
 from ...base.hidden_values import HiddenBytes, HiddenDict, hide
 from ...base.quoting import as_text
 from ...catalogue.values import check_name, invalid_input, validate_labels, validate_text_map
-from ...errors import Denied
-from ...values.job_secrets import describe_unsharing
 from ...values.rows import IngressRoute, Job, Node, Secret, Setting, Written, unwrap_setting
 from ...values.value import D
 from ..documents import Part, to_plain_json
 from ..wire import build_path
 from .resources import Consistency, RemoteResource, RemoteVersionedResource
-
-log = logging.getLogger("heroctl.secrets")
 
 
 class Jobs(RemoteVersionedResource[Job]):
@@ -133,12 +127,11 @@ class Secrets(RemoteVersionedResource[Secret]):
     ) -> Written:
         """Store a secret, replacing its value and its metadata.
 
-        A warning is logged if this removes `jobs` from the metadata, and the caller may list it.
-
         Args:
             name: The name of the secret.
             value: The secret value. Text is encoded as UTF-8.
-            metadata: Text fields that are stored with the secret and shown in lists.
+            metadata: Text fields that are stored with the secret and shown in lists. They replace
+                the present ones, so they are required if there are any.
             expect: The revision that the row must have, 0 if it must not exist, or None for any.
             request_id: An idempotency key. Reuse it when you retry the write.
 
@@ -154,15 +147,7 @@ class Secrets(RemoteVersionedResource[Secret]):
         """
         value = hide(value)
         part = self.put_command(name, value, metadata=metadata, expect=expect)
-        listed = []
-        if "jobs" not in (metadata or {}) and expect != 0:
-            with suppress(Denied):
-                listed = self.list(name, limit=1, consistency="stale")
-        written = self._write(part, request_id)
-        for old in listed:
-            if old.name == name and (warning := describe_unsharing(name, old.metadata)):
-                log.warning("%s", warning)
-        return written
+        return self._write(part, request_id)
 
     def put_command(
         self,
@@ -177,7 +162,8 @@ class Secrets(RemoteVersionedResource[Secret]):
         Args:
             name: The name of the secret.
             value: The secret value. Text is encoded as UTF-8.
-            metadata: Text fields that are stored with the secret and shown in lists.
+            metadata: Text fields that are stored with the secret and shown in lists. They replace
+                the present ones, so they are required if there are any.
             expect: The revision that the row must have, 0 if it must not exist, or None for any.
 
         Returns:
@@ -194,8 +180,11 @@ class Secrets(RemoteVersionedResource[Secret]):
             raise invalid_input(message) from None
         except TypeError:
             raise invalid_input(f"value of secret {as_text(name)} is not text or bytes") from None
-        metadata = validate_text_map(f"metadata of secret {as_text(name)}", metadata)
-        document = HiddenDict(value_base64=base64.b64encode(data).decode(), metadata=metadata)
+        document = HiddenDict(value_base64=base64.b64encode(data).decode())
+        if metadata is not None:  # Otherwise the node refuses to remove any.
+            document["metadata"] = validate_text_map(
+                f"metadata of secret {as_text(name)}", metadata
+            )
         return self._build_put(name, document, expect)
 
 

@@ -247,6 +247,7 @@ generate_key_file("key")
 os.mkdir("backups")
 options = {"data_dir": "x" * 110, "key_file": "key", "backup": os.path.abspath("backups")}
 with ControlPlane.open(socket=True, **options) as cp, connect(**options).lock("a"):
-    print(cp.backups.run().state)
+    cp.backups.run()
 """
-    assert run_python(tmp_path, {}, program).stdout == "done\n"
+    run_python(tmp_path, {}, program)
+    assert any((tmp_path / "backups").glob("*.tar.gz"))

@@ -44,6 +44,7 @@ def _build_example_bodies(fence: int) -> dict[str, Any]:
         "/v1/node-status": {"status": {"jobs": {}}},
         "/v1/job-status": {"status": {"running": 1}},
         "/v1/secrets": {"value": "hunter2", "metadata": _LABELS},
+        "/v1/secret-value": {"value": "hunter2"},
         "/v1/settings": {"value": {"limit": 5}},
         **{f"/v1/{kind}-revert": {"version": 1} for kind in ("job", "secret", "setting")},
         "/v1/acl/policies": {"rules": [_RULE]},

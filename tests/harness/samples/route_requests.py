@@ -17,6 +17,7 @@ BODIES: dict[str, Any] = {
     "/v1/job-logs/NAME": {"machine": "x", "id": "00" * 16},
     "/v1/node-logs/NAME": {"job": "x", "id": "00" * 16, "offset": 0, "data": ""},
     "/v1/secrets/NAME": {"value": "x"},
+    "/v1/secret-value/NAME": {"value": "x"},
     "/v1/settings/NAME": {"value": None},
     "/v1/ingress/NAME": {"host": "x.example.org", "job": "web", "port": 80},
     "/v1/nodes/NAME": {"address": "10.0.0.1"},

@@ -49,7 +49,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[GuideSite]:
 
 
 def put_secret(node: Machine, name: str) -> None:
-    node.must(f"echo value-of-{name} | heroctl secret put {name} --from-file -")
+    node.must(f"printf %s value-of-{name} | heroctl secret put {name} --from-file -")
 
 
 def save_snapshot(site: GuideSite) -> bytes:

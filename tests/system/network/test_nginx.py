@@ -222,7 +222,7 @@ def test_proxy_does_not_resolve_a_name_to_another_object(
         client.secrets.put("db", "password")
         with pytest.raises(Invalid):
             client.request("DELETE", f"/v1/settings/{name}")
-        assert client.settings.value("kept/limit") == 1
+        assert client.settings.get("kept/limit").value == 1
         assert client.secrets.get("db").value == b"password"
 
 

@@ -34,11 +34,11 @@ def test_any_ascii_key_makes_a_write_happen_once(served: ServedNode) -> None:
     looks_like_a_time = str(uuid.UUID(YESTERDAY))
     keys = [KEY, KEY.upper(), f'"{KEY}"', looks_like_a_time, "7", "order 17/retry", "k" * 255]
     for version, key in enumerate(keys, 1):
-        first, second = (
+        first, second, other = (
             write(served, token, key, "PUT", "/v1/jobs/web", {"spec": {"v": version, "try": n}})
-            for n in range(2)
+            for n in (0, 0, 1)
         )
-        assert first == second and first[0] == 200, key
+        assert first == second and first[0] == 200 and other[0] == 409, key
         assert served.node.jobs.get("web").spec == {"v": version, "try": 0}
 
 
@@ -60,9 +60,9 @@ def test_key_means_the_same_in_the_header_the_client_and_the_library(served: Ser
     token = served.token()
     _, first = write(served, token, KEY, "PUT", "/v1/jobs/web", {"spec": {"try": 1}})
     with Client(served.address, token=token) as client:
-        second = client.jobs.put("web", {"try": 2}, request_id=KEY)
+        second = client.jobs.put("web", {"try": 1}, request_id=KEY)
     actor = served.node.acl.authenticate(token)
-    third = served.node.jobs.put("web", {"try": 3}, request_id=KEY, actor=actor)
+    third = served.node.jobs.put("web", {"try": 1}, request_id=KEY, actor=actor)
     assert first["revision"] == second.revision == third.revision
     assert served.node.jobs.get("web").spec == {"try": 1}
 

@@ -71,8 +71,9 @@ def test_new_request_is_still_refused(catalogue: Catalogue, revisions: dict[str,
 
 
 def test_reused_request_id_cannot_escalate(catalogue: Catalogue, revisions: dict[str, int]) -> None:
-    first = catalogue.acl.policies.put("ci-new", [READ_JOBS], **REQUEST)
-    assert catalogue.acl.policies.put("ci-new", [EVERYTHING], **REQUEST) == first
+    catalogue.acl.policies.put("ci-new", [READ_JOBS], **REQUEST)
+    with pytest.raises(Conflict, match="already used for a different write"):
+        catalogue.acl.policies.put("ci-new", [EVERYTHING], **REQUEST)
     assert catalogue.acl.policies.get("ci-new").rules == (READ_JOBS,)
 
 

@@ -434,13 +434,19 @@ def test_lost_value_is_reported(cli: Any, text: str, warning: str) -> None:
     assert done.code == 0 and warning in done.err and SECRET not in done.err
 
 
-def test_import_warns_if_it_cannot_keep_metadata(
+def test_import_fails_if_it_cannot_keep_metadata(
     cli: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     token = served.token({"resource": "secret", "name": "*", "actions": ["write"]})
     monkeypatch.setenv("HEROCTL_TOKEN", token)
-    done = cli("import", "-", "--apply", "--addr", served.address, stdin="A=1\nB=2")
-    assert done.code == 0 and done.err.count("may not list secrets") == 1
+    command = ("import", "-", "--apply", "--addr", served.address)
+    assert cli(*command, stdin="A=1\nB=2").code == 0
+    served.node.secrets.put("B", "2", metadata={"jobs": "web"})
+    revision = served.node.revision
+    assert "has metadata" in cli(*command, stdin="A=3\nB=4").err
+    compose = "services: {web: {image: a, environment: {PASS: newer}}}"
+    assert "may not list secrets" in cli(*command, stdin=compose).err
+    assert served.node.revision == revision
 
 
 def test_runaway_aliases_are_refused_without_expanding_them(cli: Any) -> None:

@@ -204,17 +204,20 @@ def test_secret_put_warns_when_it_drops_the_jobs(cli: Cli, fleet: SimulatedFleet
     assert put() == ""
 
 
-def test_apply_and_python_warn_when_they_drop_the_jobs_of_a_secret(
-    cli: Cli, fleet: SimulatedFleet, caplog: pytest.LogCaptureFixture
+def test_python_removes_the_jobs_of_a_secret_only_if_told_to(
+    cli: Cli, fleet: SimulatedFleet
 ) -> None:
     warning = "secret key no longer has metadata.jobs (it was web)"
     with Client(f"unix:{fleet.cp.config.socket_path()}") as client:
         for cp in (client, fleet.cp):
-            caplog.clear()
             cp.secrets.put("key", "one", metadata={"jobs": "web"})
-            cp.secrets.put("key", "two")
+            with pytest.raises(Invalid, match=r"metadata=\{\}"):
+                cp.secrets.put("key", "two")
+            with pytest.raises(Invalid, match=r"metadata=\{\}"):
+                cp.transaction([cp.secrets.put_command("key", "two")])
+            assert cp.secrets.get("key").value == b"one"
+            cp.secrets.put("key", "two", metadata={})
             cp.secrets.put("key", "three")
-            assert caplog.text.count(warning) == 1
     fleet.cp.secrets.put("key", "one", metadata={"jobs": "web"})
     document = json.dumps({"kind": "secret", "name": "key", "value": "two"})
     assert warning in cli("apply", "-f", "-", stdin=document).err

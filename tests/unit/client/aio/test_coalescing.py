@@ -161,15 +161,16 @@ def test_waiting_writes_share_a_request_and_keep_their_own_results(driver: Drive
     earlier = driver.start(put("earlier", request_id="a key")).result(DEADLINE_S)
     written, repeated, setting, *errors = driver.run_together(
         put("new/ü", {"text": 'ü"'}),
-        put("earlier", {"changed": True}, request_id="a key"),
+        put("earlier", request_id="a key"),
         lambda cp: cp.settings.put("limit", None),
+        put("earlier", {"changed": True}, request_id="a key"),
         put("taken", expect=0),
         put("forbidden"),
         lambda cp: cp.jobs.delete("missing"),
         lambda cp: cp.request("PUT", '/v1/jobs/"bad\\', body={"spec": 1}),
     )
-    assert list(map(len, driver.relay.batches)) == [7]
-    assert list(map(type, errors)) == [Conflict, Denied, NotFound, Invalid]
+    assert list(map(len, driver.relay.batches)) == [8]
+    assert list(map(type, errors)) == [Conflict, Conflict, Denied, NotFound, Invalid]
     job = driver.node.jobs.get("new/ü")
     assert (job.revision, job.spec) == (written.revision, {"text": 'ü"'})
     assert setting.revision == driver.node.settings.get("limit").revision
