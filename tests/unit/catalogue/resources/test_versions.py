@@ -68,7 +68,7 @@ def test_missing_or_invalid_version_is_reported(
 
 def test_earlier_secret_version_needs_read_but_revert_needs_write(catalogue: Catalogue) -> None:
     catalogue.secrets.put("db", "first", metadata={"owner": "a"})
-    catalogue.secrets.put("db", "second")
+    catalogue.secrets.put("db", "second", metadata={})
     history = catalogue.secrets.history("db")
     assert [(item.version, item.metadata, item.value) for item in history] == [
         (2, {}, None),

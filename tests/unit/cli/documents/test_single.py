@@ -114,7 +114,7 @@ def test_value_is_parsed_as_json_or_stored_as_text(served: ServedNode, cli: Any)
         "null": None,
         '"true"': "true",
         '{"a": [1]}': {"a": [1]},
-        "on": "on",
+        '"on"': "on",
         "2 of 3": "2 of 3",
         "": "",
     }
