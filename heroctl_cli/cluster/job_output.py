@@ -19,6 +19,7 @@ from heroctl_core.errors import (
     Overloaded,
     Unreachable,
 )
+from heroctl_core.toolkit.jobs import OutputRequest
 
 if TYPE_CHECKING:
     from heroctl_core import Client
@@ -95,12 +96,13 @@ class FailureOutput(NamedTuple):
 def fetch_failure_output(
     client: Client, job: str, version: str | None, machine: str
 ) -> FailureOutput:
-    """Return the last output of a failed version, or why it is unavailable after a short wait."""
+    """Return the last output of a failed version without its secrets, or why it is unavailable."""
     subject = f"output of version {version} on {machine}"
     lines = []
     client = client.within(_EXCERPT_TIMEOUT_S)
     deadline_s = time.monotonic() + _EXCERPT_TIMEOUT_S
-    reader = OutputReader(client, job, machine, version=version, tail_bytes=_EXCERPT_BYTES)
+    masked = f"{OutputRequest._MASKED_PREFIX}{version}"
+    reader = OutputReader(client, job, machine, version=masked, tail_bytes=_EXCERPT_BYTES)
     try:
         with closing(reader):
             while reader.ending is None and time.monotonic() < deadline_s:
@@ -112,10 +114,10 @@ def fetch_failure_output(
     except HeroctlError as error:
         return FailureOutput(f"the {subject} is unknown: {error.message}")
     problem = "its agent has not answered" if reader.ending is None else reader.ending.get("error")
+    if reader.ending == {}:
+        problem = "its agent is too old to mask secrets, so only heroctl job logs shows it"
     if problem:
         return FailureOutput(f"the {subject} is unknown: {problem}")
     if not lines:
-        return FailureOutput(
-            f"the {subject} is empty" if reader.ending else f"no {subject} is kept"
-        )
+        return FailureOutput(f"the {subject} is empty")
     return FailureOutput(f"last {subject}:", tuple(lines[-_EXCERPT_LINES:]))

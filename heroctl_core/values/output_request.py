@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from .. import limits
 from .setting_prefixes import RUNNING_PREFIX
@@ -19,11 +19,15 @@ class OutputRequest:
         job: The name of the job.
         machine: The machine that must answer.
         id: A random id that the reader chooses.
-        version: A digest, `current` or `previous`.
+        version: A digest, `current` or `previous`. With `masked:` before a digest, the agent
+            replaces the version's secrets in the output.
         follow: Whether to continue with new output for as long as the job is on the machine.
         tail_bytes: How much of the existing output to send at most.
         session: The session of the machine's agent, so that a clone does not answer.
     """
+
+    # An older agent would ignore a separate field, and send the secrets.
+    _MASKED_PREFIX: ClassVar = "masked:"
 
     job: str
     machine: str

@@ -18,7 +18,7 @@ from ...errors import HeroctlError
 from ...toolkit.jobs import OUTPUT_REQUESTS_PREFIX, OutputRequest
 from ..drivers.interface import Driver, DriverError, InstanceConfig, RemovalInProgress
 from .orders import OrderStore
-from .saved_output import SavedOutput
+from .saved_output import MASKED_SUFFIX, SavedOutput, mask_secrets
 
 if TYPE_CHECKING:
     from ... import Client, Context, Controller
@@ -40,6 +40,10 @@ class _Stream:
     data: bytes = b""
     ending: dict[str, str] | None = None
     positions: dict[str, int] = field(default_factory=dict)  # of the followed instances, by name
+
+    @property
+    def is_masked(self) -> bool:
+        return self.request.version.startswith(self.request._MASKED_PREFIX)
 
 
 class OutputSender:
@@ -140,7 +144,8 @@ class OutputSender:
         current = next(iter(configs), "")
         saved = self._saved.list_files(request.job)
         previous = next((digest for digest in (*configs, *saved) if digest != current), "")
-        digest = {"current": current, "previous": previous}.get(request.version, request.version)
+        version = request.version.removeprefix(request._MASKED_PREFIX)
+        digest = {"current": current, "previous": previous}.get(version, version)
         data = None
         for config in configs.values():
             if config.digest == digest:
@@ -149,10 +154,14 @@ class OutputSender:
                 self._read_instance(stream, config)  # This only records its position.
         if data is None:
             file = self._saved.list_files(request.job).get(digest)  # It may just have been saved.
-            data = file.read_bytes() if file else None
+            if file and stream.is_masked:
+                file = file.with_suffix(MASKED_SUFFIX)
+            data = file.read_bytes() if file and file.exists() else None
         if data is not None:
             stream.data = data[max(0, len(data) - request.tail_bytes) :]
-        if not request.follow or not configs:
+        if stream.is_masked:  # A secret could span two reads, so this output is never followed.
+            stream.ending = {"error": "it is not kept"} if data is None else {"version": digest}
+        elif not request.follow or not configs:
             stream.ending = {} if data is None else {"version": digest}
 
     def _read_new(self, stream: _Stream) -> None:
@@ -171,6 +180,8 @@ class OutputSender:
         name = config.name
         try:
             data, stream.positions[name] = driver.read_output(config, stream.positions.get(name))
+            if stream.is_masked:
+                data = mask_secrets(data, driver.read_secrets(config))
         except RemovalInProgress:
             return None
         except (DriverError, OSError):

@@ -1,23 +1,45 @@
-"""The last output of the versions that an agent has removed."""
+"""The last output of the versions that an agent has removed, and the masking of its secrets."""
 
 from __future__ import annotations
 
+import json
 import logging
+import re
 import shutil
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 from ...errors import HeroctlError
 from ...toolkit.files import write_atomic
 from ..drivers.interface import Driver, InstanceConfig
 
 SAVED_VERSIONS: Final = 3  # of each job
+MASKED_SUFFIX: Final = ".masked"
+_MIN_LINE_BYTES: Final = 8  # A shorter line of a secret, such as a brace, would match everywhere.
 
 log = logging.getLogger("heroctl.agent")
 
 
+def mask_secrets(output: bytes, secrets: Iterable[bytes]) -> bytes:
+    """Replace each secret and each of its lines, also where a URL or JSON has escaped it."""
+    texts = set()
+    for secret in map(bytes.strip, secrets):
+        lines = map(bytes.strip, secret.splitlines())
+        texts.update(line for line in lines if len(line) >= _MIN_LINE_BYTES)
+        escaped = (quote(secret, safe=""), json.dumps(secret.decode(errors="replace"))[1:-1])
+        texts.update((secret, *map(str.encode, escaped)))
+    longest_first = sorted(filter(None, texts), key=len, reverse=True)
+    pattern = b"|".join(map(re.escape, longest_first))
+    return re.sub(pattern, b"***", output) if pattern else output
+
+
 class SavedOutput:
-    """The files JOB/DIGEST.log in a private directory."""
+    """The files JOB/DIGEST.log in a private directory.
+
+    Each has a masked copy, because the secrets are deleted with their instance.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -28,10 +50,13 @@ class SavedOutput:
         try:
             self._directory.mkdir(mode=0o700, exist_ok=True)
             path.parent.mkdir(exist_ok=True)
-            write_atomic(path, driver.read_output(config, None)[0])
+            write_atomic(path, output := driver.read_output(config, None)[0])
             older = [file for file in self.list_files(config.job).values() if file != path]
             for file in older[SAVED_VERSIONS - 1 :]:
+                file.with_suffix(MASKED_SUFFIX).unlink(missing_ok=True)
                 file.unlink()
+            masked = mask_secrets(output, driver.read_secrets(config))
+            write_atomic(path.with_suffix(MASKED_SUFFIX), masked)
         except (HeroctlError, OSError) as error:
             log.warning("cannot save the output of %s: %s", config.name, error)
 

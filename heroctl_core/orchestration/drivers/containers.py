@@ -112,14 +112,7 @@ class ContainerDriver:
 
     def recreate(self, config: InstanceConfig) -> None:
         """Replace the container with a new one that has the same secrets and volumes."""
-        output = self._engine.run("container", "inspect", config.name)
-        try:
-            (document,) = json.loads(output)
-            env = dict(line.partition("=")[::2] for line in document["Config"]["Env"])
-            variables = {name: env[name] for name in config.version.spec.secrets}
-        except PARSE_ERRORS:
-            raise DriverError(f"{self._engine.name} container inspect: unexpected output") from None
-        container = _parse_container(config.name, document)
+        container, variables = self._inspect_with_secrets(config)
         if container.has_run:
             self._nested.keep(config, container.volumes)
         volumes = self._select_disposable(container)
@@ -160,6 +153,18 @@ class ContainerDriver:
         if result.returncode:  # The engine's reason is mixed with the job's output.
             raise DriverError(f"{self._engine.name} logs: code {result.returncode}")
         return result.stdout[-limits.OUTPUT_BYTES :], end
+
+    def read_secrets(self, config: InstanceConfig) -> list[bytes]:
+        """Return the values of the container's secret variables and files."""
+        spec = config.version.spec
+        try:
+            variables = self._inspect_with_secrets(config)[1] if spec.secrets else {}
+        except DriverError:
+            if config.name in self._removing:
+                raise RemovalInProgress(f"{self._engine.name} is removing {config.name}") from None
+            raise
+        files = [self._get_secret_file(config, path).read_bytes() for path in spec.secret_files]
+        return [*map(str.encode, variables.values()), *files]
 
     def remove(self, config: InstanceConfig) -> None:
         """Remove the container, and its image if this agent pulled it and nothing else uses it."""
@@ -260,6 +265,17 @@ class ContainerDriver:
             self._containers = self._inspect_all()
             self._listing_expires_s = time.monotonic() + LISTING_MAX_AGE_S
         self._changed.clear()
+
+    def _inspect_with_secrets(self, config: InstanceConfig) -> tuple[_Container, dict[str, str]]:
+        """Return a container and its secret variables."""
+        output = self._engine.run("container", "inspect", config.name)
+        try:
+            (document,) = json.loads(output)
+            env = dict(line.partition("=")[::2] for line in document["Config"]["Env"])
+            variables = {name: env[name] for name in config.version.spec.secrets}
+        except PARSE_ERRORS:
+            raise DriverError(f"{self._engine.name} container inspect: unexpected output") from None
+        return _parse_container(config.name, document), variables
 
     def _inspect_all(self) -> dict[str, _Container]:
         """Inspect this machine's containers, and start again if one is removed meanwhile."""

@@ -118,6 +118,9 @@ class Driver(Protocol):
         This may raise RemovalInProgress while the instance is being removed.
         """
 
+    def read_secrets(self, config: InstanceConfig) -> list[bytes]:
+        """Return the values of the instance's secrets. This may raise RemovalInProgress."""
+
     def remove(self, config: InstanceConfig) -> None:
         """Delete a stopped instance with its secrets and logs, but not its volumes."""
 

@@ -141,6 +141,11 @@ class ProcessDriver:
             older = path.with_suffix(".log.1")
             return _read_before(older, _measure_size(older), count - len(data)) + data, end
 
+    def read_secrets(self, config: InstanceConfig) -> list[bytes]:
+        """Return the values of the instance's secret variables."""
+        env = _read_environment(self._directory / config.name / "env")
+        return [env[name].encode() for name in config.version.spec.secrets]
+
     def remove(self, config: InstanceConfig) -> None:
         """Delete the instance's directory."""
         directory = self._directory / config.name

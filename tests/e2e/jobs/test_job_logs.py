@@ -97,6 +97,27 @@ def test_failed_version_stays_readable_with_write_on_the_job(site: JobSite) -> N
     wait(lambda: not (site.agent.data_dir / "output" / "web").exists())
 
 
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_secrets_are_masked_in_the_last_output_but_not_in_the_logs(
+    site: JobSite, is_removed: bool
+) -> None:
+    name = f"leak-{is_removed}"
+    site.client.secrets.put(name, "hunter2", metadata={"jobs": name})
+    if is_removed:  # The rollback removes the failed version.
+        site.deploy(name, "exec sleep 600")
+    spec = build_spec('echo "login $PASSWORD failed"; exit 1') | {"secrets": {"PASSWORD": name}}
+    site.client.jobs.put(name, spec | {"update": {"min_healthy_s": 2, "deadline_s": 3}})
+    failed = site.run("job", "wait", name)
+    if is_removed:
+        wait(lambda: len([*site.agent.data_dir.glob(f"processes/*-{name}-*")]) == 1)
+    rollout = fetch_rollout(api := ClusterApi(site.client), api.jobs.get(name))
+    for text in (failed.stderr, site.run("job", "status", name).stdout, str(rollout)):
+        assert "login *** failed" in text and "hunter2" not in text
+    logs = site.run("job", "logs", name, *["--previous"] * is_removed)
+    assert "login hunter2 failed" in logs.stdout
+    site.client.jobs.delete(name)
+
+
 def test_only_the_asked_machine_can_answer(site: JobSite) -> None:
     token = site.make_token("other", Rule("node", "m2", ("run",)))
     body = {"job": "asked", "id": "0a" * 16, "offset": 0, "data": "eA=="}
@@ -151,7 +172,9 @@ def test_follow_continues_through_a_restart_that_apply_preserves(
             assert site.run("apply", "-f", tmp_path / "job.json", "--yes").returncode == 0
             assert site.client.jobs.get("worker").revision == job.revision
             wait(lambda: len([*site.agent.data_dir.glob("processes/*-worker-*")]) == 1)
-            assert len([*site.agent.data_dir.glob("output/worker/*")]) == 3
+            assert (
+                len([*site.agent.data_dir.glob("output/worker/*")]) == 2 * 3
+            )  # with masked copies
             site.client.jobs.delete("worker")
             assert tail.wait(60) == 0
         finally:

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from heroctl_cli.cluster.job_output import OutputReader
+from heroctl_cli.cluster.job_output import OutputReader, fetch_failure_output
 from heroctl_core import Client
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import HeroctlError, NotApplied, OutcomeUnknown, Unreachable
@@ -28,3 +28,12 @@ def test_reader_continues_at_its_offset_after_a_node_fails(
     monkeypatch.setattr(TypedApi, "poll_job_logs", poll)
     reader = OutputReader(cast("Client", None), "web", "m1", follow=True)
     assert [reader.read_lines() for _ in range(3)] == [["one"], [], ["two"]]
+
+
+def test_output_of_an_agent_that_cannot_mask_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such an agent takes the request for one of a version that it does not have."""
+    chunk = {"data": "", "ending": {}, "silent_s": 0}
+    monkeypatch.setattr(TypedApi, "poll_job_logs", lambda *_: chunk)
+    with Client("unix:/absent.sock") as client:
+        heading, _ = fetch_failure_output(client, "web", "0123456789ab", "m1")
+    assert "is unknown: its agent is too old to mask secrets" in heading
