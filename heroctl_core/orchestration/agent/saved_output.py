@@ -24,7 +24,7 @@ log = logging.getLogger("heroctl.agent")
 
 def mask_secrets(output: bytes, secrets: Iterable[bytes]) -> bytes:
     """Replace each secret and each of its lines, also where a URL or JSON has escaped it."""
-    texts = set()
+    texts: set[bytes] = set()
     for secret in map(bytes.strip, secrets):
         lines = map(bytes.strip, secret.splitlines())
         texts.update(line for line in lines if len(line) >= _MIN_LINE_BYTES)

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.job_output import OutputReader
+from heroctl_cli.cluster.job_output import OutputReader, fetch_failure_output
 from heroctl_cli.cluster.local_agents import LocalAgent
 from heroctl_cli.console.cluster import ClusterApi
 from heroctl_cli.console.rollouts import fetch_rollout
@@ -97,25 +97,24 @@ def test_failed_version_stays_readable_with_write_on_the_job(site: JobSite) -> N
     wait(lambda: not (site.agent.data_dir / "output" / "web").exists())
 
 
-@pytest.mark.parametrize("is_removed", [False, True])
-def test_secrets_are_masked_in_the_last_output_but_not_in_the_logs(
-    site: JobSite, is_removed: bool
-) -> None:
-    name = f"leak-{is_removed}"
-    site.client.secrets.put(name, "hunter2", metadata={"jobs": name})
-    if is_removed:  # The rollback removes the failed version.
-        site.deploy(name, "exec sleep 600")
-    spec = build_spec('echo "login $PASSWORD failed"; exit 1') | {"secrets": {"PASSWORD": name}}
-    site.client.jobs.put(name, spec | {"update": {"min_healthy_s": 2, "deadline_s": 3}})
-    failed = site.run("job", "wait", name)
-    if is_removed:
-        wait(lambda: len([*site.agent.data_dir.glob(f"processes/*-{name}-*")]) == 1)
-    rollout = fetch_rollout(api := ClusterApi(site.client), api.jobs.get(name))
-    for text in (failed.stderr, site.run("job", "status", name).stdout, str(rollout)):
-        assert "login *** failed" in text and "hunter2" not in text
-    logs = site.run("job", "logs", name, *["--previous"] * is_removed)
-    assert "login hunter2 failed" in logs.stdout
-    site.client.jobs.delete(name)
+def test_secrets_are_masked_in_the_last_output_but_not_in_the_logs(site: JobSite) -> None:
+    site.client.secrets.put("password", "hunter2", metadata={"jobs": "leak"})
+    spec = build_spec('echo "login $PASSWORD failed"; exit 1')
+    update = {"min_healthy_s": 1, "deadline_s": 2}
+    site.client.jobs.put("leak", spec | {"secrets": {"PASSWORD": "password"}, "update": update})
+    assert site.run("job", "wait", "leak").returncode == 1
+    wait(lambda: "login hunter2 failed" in site.run("job", "logs", "leak").stdout)
+    rollout = fetch_rollout(api := ClusterApi(site.client), api.jobs.get("leak"))
+    assert rollout and "hunter2" not in str(rollout)
+    status = site.run("job", "status", "leak").stdout
+    assert "login *** failed" in status and "hunter2" not in status
+
+    site.client.jobs.put("leak", build_spec("exec sleep 600"))
+    wait(lambda: not [*site.agent.data_dir.glob(f"processes/*-{rollout.version}")])
+    saved = fetch_failure_output(site.client, "leak", rollout.version, "m1")
+    assert set(saved.lines) == {"login *** failed"}
+    assert "login hunter2 failed" in site.run("job", "logs", "leak", "--previous").stdout
+    site.client.jobs.delete("leak")
 
 
 def test_only_the_asked_machine_can_answer(site: JobSite) -> None:
