@@ -27,7 +27,7 @@ from .machines import place_replicas
 from .progress import describe_progress, describe_unplanned
 from .restart_timers import RestartTimers
 from .state_reader import ClusterState
-from .volume_status import add_volumes
+from .volume_status import add_volumes, find_volume_swap
 
 if TYPE_CHECKING:
     from heroctl_core import Job
@@ -179,6 +179,10 @@ class JobPlanner:
         restored = state.list_restored_secrets(spec)
         if obstacle := precautions.find_restore_obstacle(target, seen, running, restored):
             return self._leave_alone(obstacle, spec.replicas)
+        if obstacle := find_volume_swap(JobStatus.from_json(job.status), spec, seen):
+            step = self._postpone(obstacle, spec)
+            assert step.status is not None
+            return replace(step, status=replace(step.status, state="failed", version=target.digest))
         unsuitable = self._find_unsuitable(spec)
         wanted = self._place(spec, unsuitable)
         if obstacle := precautions.find_shortage(job.revision, target, wanted, unsuitable, seen):

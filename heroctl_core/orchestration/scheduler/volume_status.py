@@ -1,4 +1,4 @@
-"""Record in a job's status which machines have its data, and warn when the job leaves one."""
+"""Record in a job's status which machines have its data, and keep it from swapping that data."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from ...toolkit.jobs import (
     select_left_volumes,
 )
 from .plan import Observation
+from .waits import advise_edit
 
 
 def add_volumes(
@@ -23,11 +24,11 @@ def add_volumes(
     Only the `previous` status remembers a machine that has stopped the job or was deleted.
     A warning ends with the first put after the job has become stable.
     """
-    volumes = _find_reported_volumes(spec, seen)
-    if previous is not None:
-        volumes |= previous._volumes
-        if previous.state != "stable" or previous.job_revision == status.job_revision:
-            volumes |= previous._left_volumes
+    volumes = _find_used_volumes(previous, spec, seen)
+    if find_volume_swap(previous, spec, seen):  # The spec is not in force, so it leaves nothing.
+        return replace(status, _volumes=frozenset(volumes))
+    if previous and (previous.state != "stable" or previous.job_revision == status.job_revision):
+        volumes |= previous._left_volumes
     left = select_left_volumes(volumes, spec)
     return replace(
         status,
@@ -37,9 +38,27 @@ def add_volumes(
     )
 
 
-def _find_reported_volumes(spec: JobSpec, seen: Observation) -> set[PlacedVolume]:
+def find_volume_swap(previous: JobStatus | None, spec: JobSpec, seen: Observation) -> str | None:
+    """Return why `spec` must not apply if it swaps a volume that is in use for a new one."""
+    volumes = _find_used_volumes(previous, spec, seen)
+    left = select_left_volumes(volumes, spec)
+    added = place_volumes(spec, spec.machines) - volumes
+    if not (left and added):
+        return None
+    old, new = min(left), min(added)
+    kind = "volumes" if old.machine == new.machine else "machines"
+    return (
+        f"volume {new.name} on {new.machine} would start without the data of volume {old.name} on "
+        f"{old.machine}, so nothing was changed; list both {kind} until you have copied the data; "
+        f"to do so, {advise_edit(seen.job)}"
+    )
+
+
+def _find_used_volumes(
+    previous: JobStatus | None, spec: JobSpec, seen: Observation
+) -> set[PlacedVolume]:
     versions = seen.allocation.versions if seen.allocation else {}
-    volumes = set()
+    volumes = set(previous._volumes if previous else ())
     for machine, replica in seen.replicas.items():
         if replica.version and replica.version in versions:
             volumes |= place_volumes(versions[replica.version].spec, [machine])

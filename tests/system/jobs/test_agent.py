@@ -16,6 +16,7 @@ import pytest
 
 from heroctl_cli.cluster.job_output import OutputReader
 from heroctl_core import Client, Denied
+from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration.drivers.interface import LOG_LIMIT_BYTES
 from heroctl_core.values.allocation import RUNNING_PREFIX
 from tests.harness.forked import run_command
@@ -233,7 +234,8 @@ def test_restores_start_and_stop_nothing_and_crashes_restart_without_a_cluster(
     snapshot = tmp_path / "snapshot.tar.gz"
     client.secrets.put("password", "one", metadata={"jobs": "api"})
     site.put("api", "1", "m2", secrets={"PASSWORD": "password"})
-    site.put("db", "1", "m1", volumes=VOLUMES)
+    host_ports = {"http": find_free_ports(1)[0]}  # A job with these never runs twice.
+    site.put("db", "1", "m1", host_ports=host_ports)
     site.put("old", "1", "m1")
     for job, instance in (("api", "m2 1"), ("db", "m1 1"), ("old", "m1 1")):
         site.wait_for(job, instance)
@@ -241,7 +243,7 @@ def test_restores_start_and_stop_nothing_and_crashes_restart_without_a_cluster(
 
     # Update, move, add and delete jobs, add a route, and rotate a secret.
     put_web(site, "3")
-    site.put("db", "1", "m2", volumes=VOLUMES)
+    site.put("db", "1", "m2", host_ports=host_ports)
     site.put("new", "1", "m1")
     client.ingress.put("new", host="new.test", job="new", port=8080, tls=False)
     client.jobs.delete("old")

@@ -125,6 +125,8 @@ def test_resume_and_adopt_restart_nothing(cli: Cli, fleet: SimulatedFleet) -> No
     fleet.settle()
     fleet.save()
     fleet.put("updated", "v2", replicas=2)
+    fleet.put("db", machines=["a", "b"], volumes=VOLUMES)
+    fleet.settle()
     fleet.put("db", machines=["b"], volumes=VOLUMES)
     fleet.put("added", env={"MODE": "confidential"})
     fleet.cp.jobs.delete("deleted")

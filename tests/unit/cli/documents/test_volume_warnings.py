@@ -1,4 +1,4 @@
-"""Commands and statuses say where the data stays when a job leaves a volume behind."""
+"""A job never swaps a volume for an empty one, and says where the data that it leaves stays."""
 
 from __future__ import annotations
 
@@ -46,6 +46,7 @@ def test_commands_and_status_name_the_machine_with_the_data(
     cli: Cli, fleet: SimulatedFleet
 ) -> None:
     assert "warning" not in write(cli, "apply --dry-run", machines=["a", "b"])
+    assert deploy(fleet, machines=["a", "b"]) == []
     for command in ("apply --dry-run", "apply", "job put"):
         assert find_machines(write(cli, command, machines=["b"])) == ["a"]
     fleet.settle()
@@ -54,9 +55,43 @@ def test_commands_and_status_name_the_machine_with_the_data(
     assert find_machines(cli("job", "status", "db").out) == ["a"]
     assert "warning" not in write(cli, "job put", machines=["b"])
     assert settle(fleet) == []
-    fleet.cp.jobs.revert("db", to=1)
-    assert settle(fleet) == ["b"]
-    assert find_machines(cli("job", "delete", "db", "--yes").err) == ["a"]
+    assert find_machines(cli("job", "delete", "db", "--yes").err) == ["b"]
+
+
+def assert_refused(fleet: SimulatedFleet, advice: str) -> None:
+    assert fleet.settle() == []
+    fleet.replace_scheduler()
+    assert fleet.settle() == []
+    status = fleet.read_status("db")
+    assert (status.state, status.warnings) == ("failed", ())
+    assert advice in status.message and "heroctl job edit db" in status.message
+
+
+@pytest.mark.process
+def test_swap_fails_until_both_machines_were_listed(
+    cli: Cli, fleet: SimulatedFleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(cli, "apply", machines=["b"])
+    assert_refused(fleet, "list both machines")
+    waited = cli("job", "wait", "db", "--timeout", 30)
+    assert waited.code == 1 and "the rollout of job db failed: volume data on b" in waited.err
+    assert fleet.find_images("db") == {"a": "v1"}
+    monkeypatch.setenv("VISUAL", "sed -i -E 's/^( *)- b$/&\\n\\1- a/; s/\\[b\\]/[a, b]/'")
+    assert cli("job", "edit", "db").code == 0
+    fleet.settle()
+    assert fleet.find_images("db") == {"a": "v2", "b": "v2"}
+    write(cli, "apply", machines=["b"])
+    assert fleet.settle() == ["stop db v2 on a"]
+    assert fleet.read_status("db").state == "stable"
+    write(cli, "apply", machines=["a"])  # The data there is outdated by now.
+    assert_refused(fleet, "list both machines")
+
+
+def test_machine_can_be_added_while_a_left_volume_is_remembered(fleet: SimulatedFleet) -> None:
+    deploy(fleet, machines=["a", "b"])
+    assert deploy(fleet, machines=["b"], image="hang") == ["a"]
+    deploy(fleet, machines=["b", "c"])
+    assert fleet.find_images("db") == {"b": "v1", "c": "v1"}
 
 
 def test_move_after_a_pause_and_the_loss_of_the_machine(cli: Cli, fleet: SimulatedFleet) -> None:
@@ -65,24 +100,33 @@ def test_move_after_a_pause_and_the_loss_of_the_machine(cli: Cli, fleet: Simulat
     fleet.disconnect("a")
     fleet.cp.nodes.delete("a")
     assert find_machines(write(cli, "apply", machines=["b"])) == ["a"]
-    assert settle(fleet) == ["a"]
+    assert_refused(fleet, "list both machines")
+    deploy(fleet, machines=["a", "b"])
+    assert deploy(fleet, machines=["b"]) == ["a"]
+    assert (fleet.read_status("db").state, fleet.find_images("db")) == ("stable", {"b": "v1"})
 
 
 def test_mistyped_machine_has_no_data(cli: Cli, fleet: SimulatedFleet) -> None:
-    assert deploy(fleet, machines=["typo"]) == ["a"]
+    deploy(fleet, machines=["typo"])
+    assert_refused(fleet, "list both machines")
     assert "warning" not in write(cli, "apply --dry-run", machines=["a"])
-    assert deploy(fleet, machines=["b"]) == ["a"]
+    assert deploy(fleet, machines=["a"]) == []
+    assert fleet.read_status("db").state == "stable"
 
 
 def test_hidden_or_renamed_volume_is_reported(cli: Cli, fleet: SimulatedFleet) -> None:
     inner = [*VOLUMES, {"name": "inner", "path": "/data/inner"}]
     assert "hides the data" in write(cli, "apply --dry-run", machines=["a"], volumes=inner)
-    assert deploy(fleet, machines=["a"], volumes=[{"name": "new", "path": "/data"}]) == ["a"]
+    fleet.put("db", machines=["a"], volumes=(new := [{"name": "new", "path": "/data"}]))
+    assert_refused(fleet, "list both volumes")
+    assert deploy(fleet, machines=["a"], volumes=[*VOLUMES, {"name": "new", "path": "/new"}]) == []
+    assert deploy(fleet, machines=["a"], volumes=new) == ["a"]
 
 
 @real_node_only
 def test_restored_job_warns_before_and_after_it_moves_back(cli: Cli, fleet: SimulatedFleet) -> None:
     fleet.save()
+    deploy(fleet, machines=["a", "b"])
     deploy(fleet, machines=["b"])
     fleet.restore()
     assert settle(fleet) == ["b"]

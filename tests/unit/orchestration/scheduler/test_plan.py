@@ -21,6 +21,8 @@ from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.node_kinds import real_node_only
 from tests.harness.simulation.agents import VOLUMES, SimulatedFleet, open_fleet
 
+NO_OVERLAP: dict[str, Any] = {"host_ports": {"http": 8080}}
+
 
 @pytest.fixture
 def fleet(node_kind: str, tmp_path: Path) -> Iterator[SimulatedFleet]:
@@ -137,10 +139,10 @@ def test_job_that_may_not_overlap_stays_on_its_lost_machine(fleet: SimulatedFlee
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_volume_job_moves_only_once_it_is_gone(fleet: SimulatedFleet, *, is_deleted: bool) -> None:
-    deploy(fleet, "db", machines=["b"], volumes=VOLUMES)
+def test_sole_job_moves_only_once_it_is_gone(fleet: SimulatedFleet, *, is_deleted: bool) -> None:
+    deploy(fleet, "db", machines=["b"], **NO_OVERLAP)
     fleet.disconnect("b")
-    assert deploy(fleet, "db", machines=["a"], volumes=VOLUMES) == []
+    assert deploy(fleet, "db", machines=["a"], **NO_OVERLAP) == []
     assert "b must first confirm" in fleet.read_status("db").message
     if is_deleted:
         fleet.cp.nodes.delete("b")
@@ -164,11 +166,11 @@ def test_report_does_not_attract_a_new_job(fleet: SimulatedFleet) -> None:
 
 
 def test_confirmation_of_an_earlier_stop_does_not_count(fleet: SimulatedFleet) -> None:
-    deploy(fleet, "db", machines=["a"], volumes=VOLUMES)
+    deploy(fleet, "db", machines=["a"], **NO_OVERLAP)
     earlier = MachineReport(("container",), {"db": ReplicaReport(order=1, is_gone=True)})
     fleet.cp.nodes.put_status("a", earlier.to_json())
     fleet.disconnect("a")
-    assert deploy(fleet, "db", machines=["b"], volumes=VOLUMES) == []
+    assert deploy(fleet, "db", machines=["b"], **NO_OVERLAP) == []
 
 
 @real_node_only
@@ -228,6 +230,7 @@ def test_volume_job_waits_for_every_machine_after_a_restore(fleet: SimulatedFlee
     deploy(fleet, "db", machines=["a"], volumes=VOLUMES)
     fleet.save()
     fleet.enroll("d")
+    deploy(fleet, "db", machines=["a", "d"], volumes=VOLUMES)
     deploy(fleet, "db", machines=["d"], volumes=VOLUMES)
     fleet.restore()
     fleet.cp.nodes.put("d", address="127.0.0.1")  # It is enrolled again, but has no token yet.
@@ -290,7 +293,7 @@ def put_random_job(fleet: SimulatedFleet, dice: random.Random, job: str, images:
     placement: dict[str, Any] = {
         "web": {"replicas": dice.randint(1, 3)},
         "api": {"machines": dice.sample("abc", 2)},
-        "db": {"machines": [dice.choice("abc")], "volumes": VOLUMES},
+        "db": {"machines": [dice.choice("abc")], **NO_OVERLAP},
     }
     update = {"min_healthy_s": 0, "deadline_s": 5}
     fleet.put(job, dice.choice(images), update=update, **placement[job])
