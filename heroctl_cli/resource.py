@@ -48,7 +48,7 @@ from .documents.single import (
     add_inline_value_options,
     build_inline_document,
     describe_dropped_jobs,
-    preserve_secret_metadata,
+    write_secret_value,
 )
 from .documents.volume_warnings import describe_left_data
 from .terminal import output
@@ -230,12 +230,11 @@ def _build_put_command(kind: str) -> click.Command:
             else reading.load_documents(sources, kind=kind).documents
         )
         check_expect_has_one_document(expect, documents)
+        write = write_secret_value if inline_document and kind == "secret" else write_document
         with connection.connect(addr) as client:
-            if inline_document and kind == "secret":
-                preserve_secret_metadata(client, inline_document)
             warnings = [] if inline_document else describe_dropped_jobs(client, documents)
             warnings += describe_left_data(client, documents)
-            put_documents(client, documents, print_written_resources, expect=expect)
+            put_documents(client, documents, print_written_resources, expect=expect, write=write)
         for warning in warnings:
             output.warn(warning)
 
