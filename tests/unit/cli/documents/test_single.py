@@ -13,6 +13,7 @@ import pytest
 from heroctl_core import build_path
 from heroctl_core.client import typed_api
 from heroctl_core.state import rules
+from heroctl_core.state.audit import describe_action
 from heroctl_core.state.commands import PutSecretValue
 from tests.harness.in_memory.memory_node import ServedNode
 
@@ -72,7 +73,8 @@ def test_token_that_may_only_write_never_removes_metadata(
         done = cli(*put, "--addr", served.address, stdin=b"new")
     stored = served.node.secrets.get("db")
     assert (done.code, stored.value, stored.metadata) == (0, b"new", {"jobs": "web"}), done.err
-    assert "put secret db" in cli("audit", "--addr", f"unix:{served.socket}").out.splitlines()[-1]
+    newest = next(served.node.replicator.machine.audit.iter_newest_first())
+    assert describe_action(*newest[5:7]) == ["put secret db"]
 
 
 def build_path_without_secret_value(*parts: str) -> str:
