@@ -22,6 +22,8 @@ TRIAL_PASSED: Final = "passed"
 _SEARCHED_CHARACTERS: Final = 8000  # Redacting more would hold the GIL for too long.
 _ERROR_CHARACTERS: Final = 600  # Docker's errors are long, and end with the reason.
 _DIGEST: Final = re.compile(r"[0-9a-f]{12}")
+_IMAGE_DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
+_MAX_IMAGE_DIGESTS: Final = 4
 _JOB_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
@@ -52,6 +54,7 @@ class ReplicaReport:
         lapsed: The ports of a proxy's last resort: running processes that were once ready, and are
             now unhealthy, or are held and must stop before they are replaced.
         is_stopping: Whether a process has yet to stop before its replacement may start.
+        image_digests: What the tag of that version's image was resolved to, if anything.
     """
 
     order: int = 0
@@ -68,6 +71,7 @@ class ReplicaReport:
     crash_loop: str | None = None
     lapsed: tuple[Endpoint, ...] = ()
     is_stopping: bool = False
+    image_digests: tuple[str, ...] = ()
 
     def verify_version(self, job: str, published: object) -> JobVersion | None:
         """Parse the version that the agent has published, unless it is not the reported one."""
@@ -94,6 +98,7 @@ class ReplicaReport:
             **({"crash_loop": _sanitize(self.crash_loop)} if self.crash_loop else {}),
             **({"lapsed": [list(endpoint) for endpoint in self.lapsed]} if self.lapsed else {}),
             **({"is_stopping": True} if self.is_stopping else {}),
+            **({"image_digests": list(self.image_digests)} if self.image_digests else {}),
         }
 
     @classmethod
@@ -115,6 +120,7 @@ class ReplicaReport:
                 warning = _sanitize(optional.get("warning"))
                 withdrawal = optional.get("withdrawal")
                 restarts = optional.get("restarts")
+                images = _parse_texts(optional.get("image_digests"))[:_MAX_IMAGE_DIGESTS]
                 return cls(
                     *(order, version, is_ready, is_gone, failures, error, endpoints, warning),
                     withdrawal=withdrawal if isinstance(withdrawal, int) else 0,
@@ -123,6 +129,7 @@ class ReplicaReport:
                     crash_loop=_sanitize(optional.get("crash_loop")),
                     lapsed=_parse_endpoints(optional.get("lapsed")),
                     is_stopping=optional.get("is_stopping") is True,
+                    image_digests=tuple(filter(_IMAGE_DIGEST.fullmatch, images)),
                 )
         return cls(error="the agent's report is malformed")
 

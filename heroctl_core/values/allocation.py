@@ -104,6 +104,10 @@ class Allocation:
     hold: Mapping[str, int] = field(default_factory=dict)
     trial: JobVersion | None = None
     failed_on: str | None = None
+    # What the tag of each version's image was resolved to, by the digest of the version.
+    _image_digests: Mapping[str, tuple[str, ...]] = field(
+        default_factory=dict, kw_only=True, repr=False
+    )
 
     def is_order(self, restored_revision: int) -> bool:
         """Return whether agents may act on this, given a restored revision that was read later."""
@@ -119,6 +123,7 @@ class Allocation:
 
     def to_json(self) -> dict[str, Any]:
         """Return the value of the allocation's setting."""
+        images = {version: list(digests) for version, digests in self._image_digests.items()}
         return {
             "job_revision": self.job_revision,
             "machines": dict(self.machines),
@@ -129,6 +134,7 @@ class Allocation:
             **({"hold": dict(self.hold)} if self.hold else {}),
             **({"trial": self.trial.to_json()} if self.trial else {}),
             **({"failed_on": self.failed_on} if self.failed_on else {}),
+            **({"image_digests": images} if images else {}),
         }
 
     @classmethod
@@ -151,8 +157,14 @@ class Allocation:
                 if stable in known and all(item in [KEEP, *known] for item in machines.values()):
                     failed_on = str(more["failed_on"]) if "failed_on" in more else None
                     outcome = (target, stable, failure, hold, trial, failed_on)
-                    return cls(revision, machines, versions, *outcome)
+                    images = _parse_image_digests(more.get("image_digests"))
+                    return cls(revision, machines, versions, *outcome, _image_digests=images)
         raise Invalid(f"the allocation of job {job} is malformed")
+
+
+def _parse_image_digests(document: object) -> dict[str, tuple[str, ...]]:
+    items = document.items() if isinstance(document, dict) else ()
+    return {key: tuple(map(str, digests)) for key, digests in items if isinstance(digests, list)}
 
 
 def fits_in_row(allocation: Allocation) -> bool:

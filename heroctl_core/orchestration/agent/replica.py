@@ -206,6 +206,7 @@ class Replica:
         """Describe the job for the cluster. `is_busy` says that a step is in progress."""
         health = self.health.get(self.digest or "", Health())
         problem = None if health.is_ready or not health.problem else f"unhealthy: {health.problem}"
+        instance = self.instances.get(self.digest or "")
         return ReplicaReport(
             order=self.order.revision if self.order else 0,
             version=self.digest,
@@ -221,6 +222,7 @@ class Replica:
             endpoints=self._list_endpoints(self.ready - retiring),
             lapsed=self._list_endpoints(self._select_lapsed(retiring)),
             is_stopping=bool(self._select_blocking(retiring)),
+            image_digests=instance.config.image_digests if instance else (),
         )
 
     def compute_delay_s(self) -> float:

@@ -248,7 +248,8 @@ class Supervisor:
                 raise DriverError(f"secret {name} no longer has the ordered value; put it again")
             secrets[name] = secret.value
         address = resolve_address(order.address) if spec.ports else order.address
-        config = InstanceConfig(order.machine, job, version, address, {})
+        image_digests = order.allocation._image_digests.get(version.digest, ())
+        config = InstanceConfig(order.machine, job, version, address, {}, image_digests)
         config = replace(config, host_ports=self._choose_ports(config, {}))
         self._drivers[spec.driver].create(config, secrets)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import logging
 import math
@@ -14,6 +13,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import Future, wait
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 from ... import limits
 from ...toolkit.files import write_atomic
 from .engine import ENGINE_TIMEOUT_S, PARSE_ERRORS, ContainerEngine, normalize_path
+from .images import ImageStore
 from .interface import (
     LOG_LIMIT_BYTES,
     DriverError,
@@ -52,6 +53,7 @@ class _Container(NamedTuple):
     pid: int  # of its main process on this machine, or 0
     volumes: Mapping[str, str]  # by path
     has_error: bool  # whether the engine remembers a failed start
+    image_id: str
 
     @property
     def has_run(self) -> bool:
@@ -72,7 +74,8 @@ class ContainerDriver:
         self._listing_expires_s = -math.inf
         self._listing_error: str | None = None
         self._failed_starts: set[str] = set()
-        self._pulls: dict[str, Future[None]] = {}  # by the name of the container that needs it
+        self._pulls: dict[str, Future[tuple[str, ...]]] = {}  # by the name of their container
+        self._images = ImageStore(directory / "pulled", self._engine)
         self.orphans = OrphanedVolumes(directory / "orphans", self._engine)
         self._nested = NestedVolumes(directory / "nested-volumes", self._engine)
 
@@ -96,10 +99,10 @@ class ContainerDriver:
         return [each for each in containers if job in (None, each.instance.config.job)]
 
     def create(self, config: InstanceConfig, secrets: Mapping[str, bytes]) -> None:
-        """Pull the image if it is missing, and create the container."""
+        """Pull the image, and create the container."""
         spec = config.version.spec
         variables = decode_secret_variables(config, secrets)
-        self._await_image(config)
+        config = replace(config, image_digests=self._await_image(config))
         if spec.volumes:
             self._adopt_nested_volumes(config.job)
             self._nested.add_without_copy(config)
@@ -108,10 +111,10 @@ class ContainerDriver:
             file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             # The directory protects the file on the host. In the container, any user may read it.
             write_atomic(file, secrets[name], mode=0o444)
-        self._create(config, variables, {})
+        self._create(config, config.image, variables, {})
 
     def recreate(self, config: InstanceConfig) -> None:
-        """Replace the container with a new one that has the same secrets and volumes."""
+        """Replace the container with a new one that has the same image, secrets and volumes."""
         container, variables = self._inspect_with_secrets(config)
         if container.has_run:
             self._nested.keep(config, container.volumes)
@@ -121,7 +124,7 @@ class ContainerDriver:
         ]
         self.orphans.add(config.job, replaced)
         self._remove_container(config)
-        self._create(config, variables, volumes)
+        self._create(config, container.image_id, variables, volumes)
 
     def start(self, config: InstanceConfig) -> None:
         """Start the container. After a failed start, Docker may have dropped its network."""
@@ -181,15 +184,11 @@ class ContainerDriver:
             self._changed.discard(config.name)
         self._delete_secret_files(config)
         image = str(config.version.spec.image)
-        is_used = any(item.config.version.spec.image == image for item in self.list_instances())
-        marker = self._get_pull_marker(image)
-        if marker.exists() and not is_used:
-            try:
-                self._engine.run("rmi", image)
-            except DriverError as error:
-                log.info("keeping the image %s: %s", image, error)
-            else:
-                marker.unlink(missing_ok=True)
+        others = self._list_containers(None)
+        if all(each.instance.config.version.spec.image != image for each in others):
+            self._images.release(image)
+        if known and all(each.image_id != known.image_id for each in others):
+            self._images.release(known.image_id, keep_tagged=True)  # Its tag may have moved on.
 
     def _remove_container(self, config: InstanceConfig) -> None:
         """Run `rm`, which makes the container unreadable some time before it returns."""
@@ -229,7 +228,11 @@ class ContainerDriver:
         }
 
     def _create(
-        self, config: InstanceConfig, variables: Mapping[str, str], volumes: Mapping[str, str]
+        self,
+        config: InstanceConfig,
+        image: str,
+        variables: Mapping[str, str],
+        volumes: Mapping[str, str],
     ) -> None:
         """Create the container with these secret variables, and these unnamed volumes by path."""
         spec = config.version.spec
@@ -241,7 +244,7 @@ class ContainerDriver:
         options += [f"--volume={name}:{path}" for path, name in mounts.items()]
         try:
             with self._changing(config):
-                self._engine.run("create", *options, str(spec.image), *spec.command, stdin=env_file)
+                self._engine.run("create", *options, image, *spec.command, stdin=env_file)
         except DriverError:
             self.orphans.add(config.job, volumes.values())
             # The name may be taken by a container that the previous agent was still creating.
@@ -312,8 +315,8 @@ class ContainerDriver:
             if name.startswith(f"heroctl-{self._machine}-")
         }
 
-    def _await_image(self, config: InstanceConfig) -> None:
-        """Pull the image if it is missing, or raise PullInProgress if that takes long.
+    def _await_image(self, config: InstanceConfig) -> tuple[str, ...]:
+        """Pull the image and return its digests, or raise PullInProgress if that takes long.
 
         A job runs one step at a time, so a hanging pull would block its restarts and newer orders.
         """
@@ -323,8 +326,7 @@ class ContainerDriver:
 
         def run_pull() -> None:
             try:
-                self._pull_if_missing(str(spec.image), spec.update.deadline_s)
-                pull.set_result(None)
+                pull.set_result(self._provide_image(config))
             except Exception as error:  # noqa: BLE001 – the future passes it to the step
                 pull.set_exception(error)
 
@@ -333,20 +335,22 @@ class ContainerDriver:
             self._pulls[config.name] = pull  # A pull that got no thread would never end.
         if not wait([pull], PULL_WAIT_S).done:
             raise PullInProgress(f"{self._engine.name} is still pulling {spec.image}")
-        self._pulls.pop(config.name).result()
+        digests = self._pulls.pop(config.name).result()
+        if config.image_digests and set(digests).isdisjoint(config.image_digests):
+            return self._await_image(config)  # Another machine has resolved the tag meanwhile.
+        return digests
 
-    def _pull_if_missing(self, image: str, timeout_s: float) -> None:
+    def _provide_image(self, config: InstanceConfig) -> tuple[str, ...]:
+        """Return the image's digests. A change of secrets alone does not depend on the registry."""
         try:
-            self._engine.run("image", "inspect", image)
+            return self._images.provide(config)
         except DriverError:
-            self._engine.run("pull", "--quiet", image, timeout_s=timeout_s)
-            marker = self._get_pull_marker(image)
-            marker.parent.mkdir(parents=True, exist_ok=True)
-            marker.touch()
-
-    def _get_pull_marker(self, image: str) -> Path:
-        """Return the file that marks an image as pulled. Other images may be the only copy."""
-        return self._directory / "pulled" / hashlib.sha256(image.encode()).hexdigest()
+            instances = [] if config.image_digests else self.list_instances(config.job)
+            for instance in sorted(instances, key=lambda item: -item.started_s):
+                other = instance.config
+                if replace(other.version, secrets=config.version.secrets).digest == config.digest:
+                    return other.image_digests
+            raise
 
     def _build_options(self, config: InstanceConfig) -> Iterator[str]:
         spec = config.version.spec
@@ -412,7 +416,8 @@ def _parse_container(name: str, container: Mapping[str, Any]) -> _Container:
             exit_code=state["ExitCode"],
             warning=warning if paths else None,
         )
-        return _Container(instance, state["Pid"], volumes, bool(state.get("Error")))
+        has_error = bool(state.get("Error"))
+        return _Container(instance, state["Pid"], volumes, has_error, container["Image"])
     except PARSE_ERRORS:
         # Ignoring it could start a job twice.
         raise DriverError(f"cannot read the container {name}; remove or rename it") from None

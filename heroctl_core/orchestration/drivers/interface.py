@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -41,6 +42,15 @@ class InstanceConfig:
     version: JobVersion
     address: str  # the IP address on which the ports are published
     host_ports: Mapping[str, int]
+    image_digests: tuple[str, ...] = ()  # what the tag of its image was resolved to, if anything
+
+    @property
+    def image(self) -> str:
+        """The name of the image, with a digest in place of its tag once that is resolved."""
+        name = str(self.version.spec.image)
+        if not self.image_digests:
+            return name
+        return f"{re.sub(r':[^/]*$', '', name)}@{self.image_digests[0]}"
 
     @cached_property
     def digest(self) -> str:
@@ -70,6 +80,8 @@ class InstanceConfig:
     def serialize(self) -> str:
         """Return the configuration as JSON text."""
         version = self.version.to_json()
+        if self.image_digests:  # An older agent ignores another key, but not another item.
+            version["image_digests"] = self.image_digests
         ports = dict(self.host_ports)
         return json.dumps([self.machine, self.job, version, self.address, ports])
 
@@ -77,9 +89,11 @@ class InstanceConfig:
     def parse(cls, text: str) -> InstanceConfig:
         """Parse the result of `serialize`, or raise ValueError."""
         match json.loads(text):
-            case [str(machine), str(job), version, str(address), dict(ports)]:
+            case [str(machine), str(job), dict(document), str(address), dict(ports)]:
                 with suppress(Invalid):
-                    return cls(machine, job, JobVersion.from_json(job, version), address, ports)
+                    version = JobVersion.from_json(job, document)
+                    digests = tuple(document.get("image_digests", ()))
+                    return cls(machine, job, version, address, ports, digests)
         raise ValueError("the configuration of an instance is malformed")
 
 

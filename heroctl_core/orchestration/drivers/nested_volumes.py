@@ -57,7 +57,7 @@ class NestedVolumes:
 
     def add_without_copy(self, config: InstanceConfig) -> None:
         """Record the image's nested volumes that exist already, or whose named volume is new."""
-        declared = self._engine.list_image_volumes(str(config.version.spec.image))
+        declared = self._engine.list_image_volumes(config.image)
         paths = self._select_unknown(config, declared)
         existing = self._engine.list_volumes() if paths else []
         for path in paths:
@@ -77,7 +77,7 @@ class NestedVolumes:
                 source, relative = _locate(mounts, path)
                 self._directory.mkdir(exist_ok=True)
                 write_atomic(marker, b"")
-                copy_directory(self._engine, config.version.spec, source, relative, volume)
+                copy_directory(self._engine, config, source, relative, volume)
             self.keep(config, {path: volume})
             marker.unlink(missing_ok=True)
 

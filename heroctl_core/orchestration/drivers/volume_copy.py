@@ -10,9 +10,8 @@ import posixpath
 import re
 from typing import Final
 
-from ...toolkit.jobs import JobSpec
 from .engine import ContainerEngine
-from .interface import DriverError
+from .interface import DriverError, InstanceConfig
 
 _MOUNT: Final = "/heroctl-copy"
 _MISSING_IN_DOCKER: Final = re.compile(r"No such container:path|Could not find the file")
@@ -26,13 +25,13 @@ exec cp -a . "$3"
 
 
 def copy_directory(
-    engine: ContainerEngine, spec: JobSpec, source: str, directory: str, target: str
+    engine: ContainerEngine, config: InstanceConfig, source: str, directory: str, target: str
 ) -> None:
     """Replace the volume `target` with `directory` of the volume `source`, if that exists."""
     is_docker = engine.run("--version").startswith("Docker")  # `docker` may be a link to Podman.
     copy = _copy_with_docker if is_docker else _copy_with_podman
     try:
-        copy(engine, spec, source, directory, target)
+        copy(engine, config, source, directory, target)
     except DriverError as error:
         raise DriverError(
             f"cannot copy {directory} from the volume {source} into the image's new volume, "
@@ -41,7 +40,7 @@ def copy_directory(
 
 
 def _copy_with_podman(
-    engine: ContainerEngine, spec: JobSpec, source: str, directory: str, target: str
+    engine: ContainerEngine, config: InstanceConfig, source: str, directory: str, target: str
 ) -> None:
     """Copy within Podman's storage, because `podman cp` does not preserve owners."""
     _create_empty_volume(engine, target)
@@ -51,18 +50,18 @@ def _copy_with_podman(
     )
     arguments = ("-ec", _COPY_SCRIPT, "sh", source_root, directory, target_root)
     if os.geteuid() == 0:  # Podman refuses `unshare` for root.
-        ContainerEngine("sh").run(*arguments, timeout_s=spec.update.deadline_s)
+        ContainerEngine("sh").run(*arguments, timeout_s=config.version.spec.update.deadline_s)
     else:
-        engine.run("unshare", "sh", *arguments, timeout_s=spec.update.deadline_s)
+        engine.run("unshare", "sh", *arguments, timeout_s=config.version.spec.update.deadline_s)
 
 
 def _copy_with_docker(
-    engine: ContainerEngine, spec: JobSpec, source: str, directory: str, target: str
+    engine: ContainerEngine, config: InstanceConfig, source: str, directory: str, target: str
 ) -> None:
     """Copy between two containers that never start, because only root can read Docker's storage."""
     reader = f"{target}.from"
     writer = f"{target}.to"
-    image = str(spec.image)
+    image = config.image
     target_path = f"{_MOUNT}/{posixpath.basename(directory)}"
     _remove_containers(engine, reader, writer)  # An earlier copy may have been interrupted.
     _create_empty_volume(engine, target)
@@ -70,7 +69,9 @@ def _copy_with_docker(
         engine.run("create", f"--name={reader}", f"--volume={source}:{_MOUNT}", image, "true")
         engine.run("create", f"--name={writer}", f"--volume={target}:{target_path}", image, "true")
         export = ("cp", f"{reader}:{_MOUNT}/{directory}", "-")
-        engine.pipe(export, ("cp", "-", f"{writer}:{_MOUNT}"), spec.update.deadline_s)
+        engine.pipe(
+            export, ("cp", "-", f"{writer}:{_MOUNT}"), config.version.spec.update.deadline_s
+        )
     except DriverError as error:
         if not _MISSING_IN_DOCKER.search(error.message):
             raise

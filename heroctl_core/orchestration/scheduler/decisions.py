@@ -269,5 +269,6 @@ class JobPlanner:
         due_s = [*timers.deadlines_s.values(), *recovering.values()]
         again_s = max(0, min(due_s) - now_s) if due_s else None
         allocation = precautions.add_holds(allocation, seen) if spec.replicas else allocation
+        allocation = precautions.pin_images(allocation, seen)
         status = describe_progress(spec, allocation, wanted, unsuitable, seen, recovering)
         return JobDecision(allocation, status, again_s)

@@ -139,6 +139,21 @@ def add_trial(
     return replace(allocation, trial=target, failure=failure)
 
 
+def pin_images(allocation: Allocation, seen: Observation) -> Allocation:
+    """Make every later replica of a version run the image that its first machine has pulled.
+
+    A report can only choose among the images of the spec's repository. A version that was rolled
+    back loses its image, so that a retry gets a fix that was pushed since.
+    """
+    images = dict(seen.allocation._image_digests if seen.allocation else {})
+    for name, replica in sorted(seen.replicas.items()):
+        version = replica.version
+        if version and replica.image_digests and allocation.machines.get(name) == version:
+            images.setdefault(version, replica.image_digests)
+    in_use = {allocation.stable, *allocation.machines.values()}
+    return replace(allocation, _image_digests={v: d for v, d in images.items() if v in in_use})
+
+
 def add_holds(allocation: Allocation, seen: Observation) -> Allocation:
     """Hold the replaced replicas of a routed job, and release those that no proxy uses.
 

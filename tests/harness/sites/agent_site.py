@@ -7,6 +7,7 @@ arguments and environment and then runs Podman's compatible command line.
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import http.client
 import json
 import os
@@ -93,6 +94,21 @@ class AgentSite:
     registry: str
     proxy_port: int
     docker_calls: Path
+    image: Path
+
+    def push(self, tag: str, release: str) -> None:
+        """Move a tag to a variant of the web service that has the variable RELEASE."""
+        manifest = json.loads((self.image / "manifest.json").read_bytes())
+        config = json.loads((self.image / manifest["config"]["digest"][7:]).read_bytes())
+        config["config"]["Env"].append(f"RELEASE={release}")
+        manifest["config"] |= self._store_blob(config)
+        (self.image / tag).write_text(json.dumps(manifest))
+        self._store_blob(manifest)
+
+    def _store_blob(self, document: object) -> dict[str, object]:
+        data = json.dumps(document).encode()
+        (self.image / (digest := hashlib.sha256(data).hexdigest())).write_bytes(data)
+        return {"digest": f"sha256:{digest}", "size": len(data)}
 
     def put(self, job: str, version: str, *machines: str, **keys: Any) -> None:
         """Put a job that runs the web service."""
@@ -196,7 +212,8 @@ def run_site(directory: Path) -> Iterator[AgentSite]:
         cluster = stack.enter_context(ForkedCluster(directory / "cluster"))
         cluster.start()
         engine = stack.enter_context(containers(directory / "engine", settings))
-        registry = stack.enter_context(_serve_registry(_build_image(engine, directory)))
+        image = _build_image(engine, directory)
+        registry = stack.enter_context(_serve_registry(image))
         (directory / "registries.conf").write_text(REGISTRIES.format(registry=registry))
         (directory / "bin").mkdir()
         (directory / "bin" / "docker").write_text(DOCKER.format(calls=directory / "docker-calls"))
@@ -219,9 +236,8 @@ def run_site(directory: Path) -> Iterator[AgentSite]:
             stack.callback(agent.close)
             agent.start()
         port = stack.enter_context(_run_proxy(cluster, directory / "proxy"))
-        yield AgentSite(
-            cluster, client, engine, agents, journal, registry, port, directory / "docker-calls"
-        )
+        calls = directory / "docker-calls"
+        yield AgentSite(cluster, client, engine, agents, journal, registry, port, calls, image)
 
 
 def _reserve_ports() -> range:
@@ -251,7 +267,10 @@ def _build_image(engine: Containers, directory: Path) -> Path:
 
 @contextmanager
 def _serve_registry(image: Path) -> Iterator[str]:
-    """Serve the image under every tag of `app`, and yield the registry's address."""
+    """Serve the image under every other tag of `app` than the pushed ones, and yield the address.
+
+    Every request fails while the image's directory has the file `outage`.
+    """
 
     class Registry(BaseHTTPRequestHandler):
         def handle(self) -> None:
@@ -262,8 +281,11 @@ def _serve_registry(image: Path) -> Iterator[str]:
         def do_GET(self) -> None:
             status = 200
             body = b"{}"
-            if self.path.startswith("/v2/app/manifests/"):
-                body = (image / "manifest.json").read_bytes()
+            if (image / "outage").exists():
+                status = 403  # Podman would retry a server error for several seconds.
+            elif self.path.startswith("/v2/app/manifests/"):
+                pushed = image / re.split("[/:]", self.path)[-1]
+                body = (pushed if pushed.exists() else image / "manifest.json").read_bytes()
             elif self.path.startswith("/v2/app/blobs/sha256:"):
                 body = (image / self.path.rpartition(":")[2]).read_bytes()
             elif self.path != "/v2/":

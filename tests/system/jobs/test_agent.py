@@ -169,6 +169,41 @@ def test_agent_takes_a_new_token_and_a_missing_image_stops_nothing(site: AgentSi
     assert site.journal.read()[mark:] == []
 
 
+def test_each_version_keeps_the_image_that_its_tag_had(site: AgentSite) -> None:
+    def put(*machines: str) -> None:
+        image = f"{site.registry}/app:latest"
+        site.put("moving", "1", *machines, image=image, secrets={"KEY": "moving"}, volumes=VOLUMES)
+
+    def wait_for_releases(*machines: str, state: str = "stable") -> list[str]:
+        site.wait_for("moving", *(f"{machine} 1" for machine in machines), state=state)
+        envs = [each["Config"]["Env"] for each in site.inspect("-moving-").values()]
+        return [line.partition("=")[2] for env in envs for line in env if "RELEASE=" in line]
+
+    site.client.secrets.put("moving", "one", metadata={"jobs": "moving"})
+    site.push("latest", "old")
+    put("m1")
+    assert wait_for_releases("m1") == ["old"]
+    site.push("latest", "new")
+    put("m1", "m2")
+    assert wait_for_releases("m1", "m2") == ["old", "old"]
+    put("m1")
+    site.wait_for("moving", "m1 1")
+    run_cli(site, "job", "restart", "moving")
+    wait(lambda: wait_for_releases("m1") == ["new"], every_s=0.5)
+
+    (outage := site.image / "outage").touch()
+    try:
+        version = site.wait_for("moving", "m1 1").version
+        site.client.secrets.put("moving", "two", metadata={"jobs": "moving"})
+        wait(lambda: site.wait_for("moving", "m1 1").version != version, every_s=0.2)
+        run_cli(site, "job", "restart", "moving")  # It cannot know whether the tag has moved.
+        assert wait_for_releases("m1", state="failed") == ["new"]
+    finally:
+        outage.unlink()
+    site.client.jobs.delete("moving")
+    wait(lambda: len(set(site.engine.must("podman", "images", "-q").split())) == 1, every_s=0.5)
+
+
 def test_secrets_reach_only_their_container_and_are_deleted_with_it(
     site: AgentSite, tmp_path: Path
 ) -> None:

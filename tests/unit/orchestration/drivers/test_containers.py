@@ -40,7 +40,7 @@ def test_containers_that_only_carry_the_labels_are_ignored(tmp_path: Path) -> No
     config = InstanceConfig("m1", "web", version, "127.0.0.1", {})
     state = {"Status": "exited", "StartedAt": "2026-01-01T00:00:00Z", "ExitCode": 0, "Pid": 0}
     labels = {"heroctl.instance": config.serialize()}
-    copy = {"Name": "copy", "State": state, "Config": {"Labels": labels}}
+    copy = {"Name": "copy", "Image": "1d", "State": state, "Config": {"Labels": labels}}
     others = [copy, {**copy, "Config": {"Labels": {}}}]
     assert list_containers(tmp_path, json.dumps(others)) == []
     own = {**copy, "Name": f"/{config.name}"}  # Docker adds the slash.
@@ -91,12 +91,12 @@ def test_failed_listing_is_not_repeated_after_its_timeout(
         ContainerDriver(str(engine), "m1", tmp_path).list_instances()
 
 
-# No image exists, and a pull lasts until the file `finish` does.
+# The image is missing, and its pull lasts until the file `finish` does.
 SLOW_ENGINE = """#!/bin/sh
 cd "$(dirname "$0")"; echo "$1" >> calls
 case "$1" in
-image) exit 1;;
-pull) until [ -e finish ] || ! kill -0 $PPID; do sleep 0.05; done;;
+image) [ -e present ] && echo '[{"Id": "1d"}]';;
+pull) until [ -e finish ] || ! kill -0 $PPID; do sleep 0.05; done; touch present;;
 esac"""
 
 
@@ -118,4 +118,4 @@ def test_slow_pull_continues_without_blocking_the_job(
     (tmp_path / "finish").touch()
     monkeypatch.setattr(containers, "PULL_WAIT_S", 60)
     driver.create(config, {})
-    assert read_words(tmp_path / "calls") == ["image", "pull", "create"]
+    assert read_words(tmp_path / "calls") == ["image", "pull", "image", "create"]

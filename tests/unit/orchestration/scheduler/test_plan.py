@@ -16,7 +16,12 @@ from heroctl_core.orchestration.report import MachineReport, ReplicaReport
 from heroctl_core.state.backups import RESTORED
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.rows import BACKUPS
-from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, DRAINS_PREFIX, Allocation, JobVersion
+from heroctl_core.values.allocation import (
+    ALLOCATIONS_PREFIX,
+    DRAINS_PREFIX,
+    Allocation,
+    JobVersion,
+)
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.node_kinds import real_node_only
 from tests.harness.simulation.agents import VOLUMES, SimulatedFleet, open_fleet
@@ -157,6 +162,24 @@ def test_job_that_drops_its_volume_moves_only_once_it_is_gone(fleet: SimulatedFl
     assert deploy(fleet, "db", machines=["a"]) == []
     fleet.agents["b"].is_connected = True
     assert fleet.settle() == ["stop db v1 on b", "start db v1 on a"]
+
+
+def test_version_keeps_the_first_reported_image_while_it_is_in_use(fleet: SimulatedFleet) -> None:
+    def read_images() -> list[tuple[str, ...]]:
+        row = fleet.cp.settings.get(ALLOCATIONS_PREFIX + "web")
+        return [*Allocation.from_json("web", row.value)._image_digests.values()]
+
+    first, second = (f"sha256:{digit * 64}" for digit in "12")
+    fleet.agents["b"].overrides["v1"] = {"image_digests": ("--privileged", first)}
+    fleet.agents["a"].overrides["v1"] = {"image_digests": (second,)}
+    fleet.agents["a"].overrides["crash"] = {"image_digests": (second,)}
+    deploy(fleet, "web", machines=["b"])
+    fleet.replace_scheduler()
+    deploy(fleet, "web", machines=["a"])
+    assert read_images() == [(first,)]
+    fleet.put("web", "crash", machines=["a"])
+    fleet.settle()
+    assert (fleet.read_status("web").state, read_images()) == ("failed", [(first,)])
 
 
 def test_report_does_not_attract_a_new_job(fleet: SimulatedFleet) -> None:
