@@ -10,11 +10,10 @@ import os
 import socket
 from collections.abc import Iterator
 from contextlib import closing
-from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.job_output import OutputReader, fetch_failure_output
+from heroctl_cli.cluster.job_output import OutputReader
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.toolkit.jobs import PROXIES_PREFIX
 from tests.harness.polling import wait
@@ -70,19 +69,13 @@ def test_failed_start_is_reported_with_the_reason_of_the_engine(site: EngineSite
 
 
 def test_output_of_a_failed_version_outlives_its_container(site: EngineSite) -> None:
-    site.client.secrets.put("key", "file-secret", metadata={"jobs": "*"})
-    keys: dict[str, Any] = {"secrets": {"PASSWORD": "password"}, "secret_files": {"/key": "key"}}
-    command = ["sh", "-c", "echo broken $PASSWORD $(cat /key) >&2; false"]
-    update = {"min_healthy_s": 2, "deadline_s": 10, "drain_s": 1, "stop_s": 0}
-    status = site.deploy("web", "4", state="failed", command=command, update=update, **keys)
+    status = site.deploy("web", "4", state="failed", command=["sh", "-c", "echo broken >&2; false"])
     wait(lambda: (site.directory / "agent/output/web" / f"{status.version}.log").exists())
     wait(lambda: len(site.identify("web")) == 1, every_s=0.5)
     lines: list[str] = []
     with closing(OutputReader(site.client, "web", "m1", version="previous")) as reader:
         wait(lambda: lines.extend(reader.read_lines()) or reader.ending, every_s=0.2)
-    assert set(lines) == {"broken a=b file-secret"}
-    masked = wait(lambda: fetch_failure_output(site.client, "web", status.version, "m1").lines)
-    assert set(masked) == {"broken *** ***"}
+    assert set(lines) == {"broken"}
 
 
 def test_container_is_created_again_after_a_failed_start(site: EngineSite) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.job_output import OutputReader
+from heroctl_cli.cluster.job_output import OutputReader, fetch_failure_output
 from heroctl_core import Client, Denied
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration.drivers.interface import LOG_LIMIT_BYTES
@@ -202,6 +202,18 @@ def test_each_version_keeps_the_image_that_its_tag_had(site: AgentSite) -> None:
         outage.unlink()
     site.client.jobs.delete("moving")
     wait(lambda: len(set(site.engine.must("podman", "images", "-q").split())) == 1, every_s=0.5)
+
+
+def test_secret_variables_and_files_of_a_container_are_masked(site: AgentSite) -> None:
+    """The service prints `version 1` and `on m1`."""
+    for name, value in (("variable", "version"), ("file", "on m1\n")):
+        site.client.secrets.put(name, value, metadata={"jobs": "masked"})
+    site.put("masked", "1", "m1", secrets={"KEY": "variable"}, secret_files={"/key": "file"})
+    version = site.wait_for("masked", "m1 1").version
+    lines = wait(lambda: fetch_failure_output(site.client, "masked", version, "m1").lines)
+    assert set(lines) == {"*** 1", "***"}
+    site.client.jobs.delete("masked")
+    wait(lambda: "masked" not in site.client.nodes.get("m1").status["jobs"], every_s=0.2)
 
 
 def test_secrets_reach_only_their_container_and_are_deleted_with_it(
