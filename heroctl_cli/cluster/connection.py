@@ -18,7 +18,7 @@ from click.core import ParameterSource
 
 from heroctl_core import Answer, Client
 from heroctl_core.base.formatting import shell_quote
-from heroctl_core.client.discovery import check_environment_selects_one_cluster
+from heroctl_core.base.user import check_environment_selects_one_cluster
 from heroctl_core.client.typed_api import SendRead, TypedApi
 from heroctl_core.errors import ConfigError, NotApplied, NotFound, Unreachable, UsageError
 from heroctl_core.limits import CLI_OVERLOAD_RETRIES, FAIL_FAST_TIMEOUT_S

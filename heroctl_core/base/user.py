@@ -1,4 +1,4 @@
-"""The name and directories of this process's user. In a container, each may be missing."""
+"""The name, directories and environment of this process's user. A container may lack each."""
 
 from __future__ import annotations
 
@@ -50,3 +50,17 @@ def find_temp_dir() -> Path:
             "no directory for temporary files is writable",
             hint="mount a volume at /tmp, or set TMPDIR to a writable directory",
         ) from error
+
+
+def check_environment_selects_one_cluster() -> None:
+    """Raise UsageError if HEROCTL_ADDR is set together with another way to select a cluster.
+
+    HEROCTL_CONFIG is no conflict, because the `env` file of `heroctl dev` sets both variables for
+    one cluster.
+    """
+    for other in ("HEROCTL_CONTEXT", "HEROCTL_DATA_DIR"):
+        if os.environ.get("HEROCTL_ADDR") and (value := os.environ.get(other)):
+            raise UsageError(
+                f"HEROCTL_ADDR and {other} ({value}) both select a cluster",
+                hint=f"keep one of them: unset HEROCTL_ADDR, or: unset {other}",
+            )

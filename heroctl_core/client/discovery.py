@@ -27,7 +27,7 @@ from typing import Final
 from ..base.formatting import did_you_mean
 from ..base.hidden_values import hide
 from ..base.token_text import extract_token
-from ..base.user import expand_home
+from ..base.user import check_environment_selects_one_cluster, expand_home
 from ..errors import ConfigError, FileFault, UsageError
 from . import local_socket
 from .dialing import ClientTls
@@ -123,20 +123,6 @@ class ConnectionSettings:
     token: str | None = field(default=None, repr=False)
     token_file: Path | None = None
     tls: ClientTls = field(default_factory=ClientTls)
-
-
-def check_environment_selects_one_cluster() -> None:
-    """Raise UsageError if HEROCTL_ADDR is set together with another way to select a cluster.
-
-    HEROCTL_CONFIG is no conflict, because the `env` file of `heroctl dev` sets both variables for
-    one cluster.
-    """
-    for other in ("HEROCTL_CONTEXT", "HEROCTL_DATA_DIR"):
-        if os.environ.get("HEROCTL_ADDR") and (value := os.environ.get(other)):
-            raise UsageError(
-                f"HEROCTL_ADDR and {other} ({value}) both select a cluster",
-                hint=f"keep one of them: unset HEROCTL_ADDR, or: unset {other}",
-            )
 
 
 def discover_settings() -> ConnectionSettings:
