@@ -4,7 +4,7 @@ A node's own ids have a 6-byte millisecond timestamp and 10 random bytes. Hashed
 a client have no timestamp, so a retry is applied again once its outcome is forgotten.
 
 Only an id that a caller has chosen can be reused by mistake, so only its write is fingerprinted.
-A client's own ids start with "ff" in lowercase, and it sends the ids of its callers in uppercase.
+A node recognizes a client's own ids by `CLIENT_ID_PREFIX`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ KEY_PATTERN: Final = "^[!-~]([ -~]{0,253}[!-~])?$"
 KEY_RULE: Final = "1 to 255 printable ASCII characters, such as a UUID"
 _KEY: Final = re.compile(KEY_PATTERN)
 _HEX_ID: Final = re.compile(r"[0-9a-fA-F]{32}")
-_GENERATED_KEY: Final = re.compile(r"ff[0-9a-f]{30}")
+CLIENT_ID_PREFIX: Final = b"\xffgen"  # It is too long to begin a caller's random id by chance.
 
 
 class GeneratedId(bytes):
@@ -28,20 +28,14 @@ class GeneratedId(bytes):
     __slots__ = ()
 
 
-def format_key(request_id: bytes) -> str:
-    """Return the idempotency key that a client sends for a request id."""
-    return request_id.hex() if type(request_id) is GeneratedId else request_id.hex().upper()
-
-
 def request_id_from_key(key: str) -> bytes | None:
     """Return the request id for an idempotency key, or None if the key breaks `KEY_RULE`.
 
     A key of exactly 32 hex digits is the id itself. Any other key is opaque and is hashed.
     """
-    if _GENERATED_KEY.fullmatch(key):
-        return GeneratedId(bytes.fromhex(key))
     if _HEX_ID.fullmatch(key):
-        return bytes.fromhex(key)
+        request_id = bytes.fromhex(key)
+        return GeneratedId(request_id) if request_id.startswith(CLIENT_ID_PREFIX) else request_id
     if not _KEY.fullmatch(key):
         return None
     # An id starts with a timestamp. No node reads one that starts with 0xff as a recent time.
@@ -59,4 +53,4 @@ def normalize_request_id(request_id: bytes | str) -> bytes:
     converted = request_id_from_key(request_id)
     if converted is None:
         raise CommandRejected("invalid", f"a request id given as text must be {KEY_RULE}")
-    return bytes(converted)
+    return converted

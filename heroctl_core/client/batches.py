@@ -8,7 +8,6 @@ from json.encoder import encode_basestring_ascii
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from .. import limits
-from ..base.request_ids import format_key
 from ..errors import HeroctlError, NotApplied
 from .retry import RetryState
 from .wire import (
@@ -82,7 +81,7 @@ def build_batch_call(calls: Sequence[ClientRequest]) -> ClientRequest:
 def _encode_write(call: ClientRequest) -> bytes:
     assert call.request_id is not None
     path = encode_basestring_ascii(call.target)
-    key = format_key(call.request_id)
+    key = call.request_id.hex()
     expect = "" if call.expect is None else f',"expect":{call.expect}'
     head = f'{{"method":"{call.method}","path":{path},"key":"{key}"{expect}'.encode()
     return head + b"}" if call.body is None else b'%b,"body":%b}' % (head, call.body)

@@ -17,7 +17,7 @@ from urllib.parse import quote, unquote, urlencode
 from .. import limits
 from ..base import quoting
 from ..base.hidden_values import HiddenBytes
-from ..base.request_ids import GeneratedId, format_key, normalize_request_id
+from ..base.request_ids import CLIENT_ID_PREFIX, normalize_request_id
 from ..errors import (
     REJECT_REASONS,
     CommandRejected,
@@ -196,7 +196,7 @@ def build_call(
                 "invalid",
                 "invalid request_id: a request id has 16 bytes, or is text such as a UUID",
             )
-        lines += f"Idempotency-Key: {format_key(sent_id)}\r\n"
+        lines += f"Idempotency-Key: {sent_id.hex()}\r\n"
         if "Content-Type" not in (headers or {}):
             lines += "Content-Type: application/json\r\n"
     if expect is not None:
@@ -247,7 +247,7 @@ def new_request_id() -> bytes:
     The first byte is 0xff, which tells nodes that the key contains no timestamp. A timestamp from a
     wrong client clock would make every write appear expired.
     """
-    return GeneratedId(b"\xff" + os.urandom(15))
+    return CLIENT_ID_PREFIX + os.urandom(12)
 
 
 def build_path(*parts: str) -> str:

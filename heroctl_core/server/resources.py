@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, Final
 
+from ..base.clock import parse_duration_s
 from ..base.formatting import quote_last_argument
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import Actor
@@ -230,15 +231,9 @@ def put_token(
     accessor: Any = None,  # It is ignored, so that a token that was read can be written back.
 ) -> ApiReply:
     """Create or update a token. The secret of a new token appears only in this response."""
-    policies, roles, expires_ms = _parse_token_fields(node, policies, roles, expires)
-    written = node.acl.put_token(
-        name,
-        policies,
-        roles=roles,
-        expires_ms=expires_ms,
-        expect=expect,
-        request_id=request_id,
-        actor=actor,
+    fields = _parse_token_fields(node, policies, roles, expires)
+    written = node.acl.tokens._put(
+        name, *fields, expect, request_id, actor, is_duration=_is_duration(expires)
     )
     return build_write_reply(written)
 
@@ -268,7 +263,15 @@ def replace_token(
     tokens = node.acl.tokens
     if (policies, roles, expires) != (None, None, None):
         fields = _parse_token_fields(node, policies, roles, expires)
-        written = tokens._put(name, *fields, expect, request_id, actor, replace=True)
+        written = tokens._put(
+            name,
+            *fields,
+            expect,
+            request_id,
+            actor,
+            replace=True,
+            is_duration=_is_duration(expires),
+        )
     else:
         written = tokens.replace(name, expect=expect, request_id=request_id, actor=actor)
     token = tokens.get(name, default=None, consistency="stale")
@@ -277,6 +280,10 @@ def replace_token(
         command = f"heroctl acl token extend --expires 90d {quote_last_argument(name)}"
         warnings.append(f"token {name} has expired; to use it, run: {command}")
     return {**written.to_json(), "warnings": warnings}
+
+
+def _is_duration(expires: str | int | None) -> bool:
+    return isinstance(expires, str) and parse_duration_s(expires) is not None
 
 
 def _parse_token_fields(

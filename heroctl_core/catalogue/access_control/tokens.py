@@ -180,10 +180,18 @@ class Tokens(AclResource[Token], kind="token"):
         actor: Actor,
         *,
         replace: bool = False,
+        is_duration: bool = False,
     ) -> TokenWritten:
-        """Write a token. With `replace`, an existing one gets a new secret in the same write."""
+        """Write a token. With `replace`, an existing one gets a new secret in the same write.
+
+        `is_duration` means that this node has computed `expires_ms` from the present time.
+        """
         self._authorize_and_validate_write("write", name, expect, actor)
         old = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), "linearizable")
+        if is_duration and expires_ms and old and self._writer.has_outcome(request_id, actor):
+            first_ms = old["expires_ms"] or 0
+            if abs(expires_ms - first_ms) <= limits.REQUEST_AGE_MS:
+                expires_ms = first_ms  # A retry would otherwise look like a different write.
         command, text = self._build_put_command(name, policies, roles, expires_ms, expect, old)
         if replace:
             secret_hash, text = self._generate_secret(command.accessor)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import uuid
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from heroctl_core.state.commands import PutTask
 from heroctl_core.tasks.records import TaskRecord
 from tests.harness.default_tier import PINNED_TIME
 from tests.harness.in_memory.memory_node import ServedNode
+from tests.harness.polling import wait
 from tests.harness.raw_http import send_raw
 
 KEY = "8e03978e-40d5-43e8-bc93-6894a57f9324"
@@ -33,6 +35,7 @@ def test_any_ascii_key_makes_a_write_happen_once(served: ServedNode) -> None:
     token = served.token()
     looks_like_a_time = str(uuid.UUID(YESTERDAY))
     keys = [KEY, KEY.upper(), f'"{KEY}"', looks_like_a_time, "7", "order 17/retry", "k" * 255]
+    keys.append("ff" + uuid.uuid4().hex[2:])  # One in 256 random keys begins like a client's own.
     for version, key in enumerate(keys, 1):
         first, second, other = (
             write(served, token, key, "PUT", "/v1/jobs/web", {"spec": {"v": version, "try": n}})
@@ -40,6 +43,24 @@ def test_any_ascii_key_makes_a_write_happen_once(served: ServedNode) -> None:
         )
         assert first == second and first[0] == 200 and other[0] == 409, key
         assert served.node.jobs.get("web").spec == {"v": version, "try": 0}
+
+
+def test_token_with_a_duration_can_be_retried(served: ServedNode) -> None:
+    put = partial(write, served, served.token())
+
+    def put_later(key: str, expires: str) -> Any:
+        start_ms = served.node.acl._time_ms()
+        wait(lambda: served.node.acl._time_ms() > start_ms)
+        return put(key, "PUT", "/v1/acl/tokens/ci", {"policies": [], "expires": expires})
+
+    assert put_later("create", "1d")[0] == 200
+    assert "created by an earlier attempt" in put_later("create", "1d")[1]["detail"]
+    first = put_later("renew", "2d")
+    assert first[0] == 200 and put_later("renew", "2d") == first
+    assert "different write" in put_later("renew", "1h")[1]["detail"]
+    expires_ms = served.node.acl.tokens.get("ci").expires_ms
+    assert put_later("renew again", "2d")[0] == 200
+    assert served.node.acl.tokens.get("ci").expires_ms > expires_ms
 
 
 def test_32_hex_digits_still_carry_their_time(served: ServedNode) -> None:
