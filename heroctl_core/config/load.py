@@ -118,10 +118,11 @@ def _may_have_mistyped_socket_key(tree: dict[str, Value]) -> bool:
     return False
 
 
-def load_tree(tree: Mapping[str, Any], name: str) -> model.Config:
+def load_tree(tree: Mapping[str, Any], name: str, *, is_shared: bool = False) -> model.Config:
     """Validate shared blocks that are already parsed. Errors refer to them as `name`.
 
     Environment variables are not substituted, and the files that the blocks name are not examined.
+    A credential may stand in for those files only if the blocks are the shared configuration.
     """
     tree = HiddenDict(tree)
     document = ParsedDocument(value={k: v for k, v in tree.items() if v is not None})
@@ -131,7 +132,8 @@ def load_tree(tree: Mapping[str, Any], name: str) -> model.Config:
     if problems := document.problems or validator.problems:
         lines = [f"{name}: {format_key_path(path)}: {message}" for _, path, message in problems]
         raise ConfigError("\n".join(lines))
-    _register_secret_files(document)
+    if is_shared:
+        _register_secret_files(document)
     return _build_config(blocks, document, name)
 
 

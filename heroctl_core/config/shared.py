@@ -80,7 +80,7 @@ def parse_blocks(tree: Mapping[str, Any]) -> SharedConfig:
     """Validate the output of `serialize_blocks`, raising ConfigError with one line per error."""
     from .load import load_tree  # This import loads PyYAML.
 
-    return extract_shared_config(load_tree(tree, _DESCRIPTION), _DESCRIPTION)
+    return extract_shared_config(load_tree(tree, _DESCRIPTION, is_shared=True), _DESCRIPTION)
 
 
 def extract_shared_config(config: Config, name: str) -> SharedConfig:

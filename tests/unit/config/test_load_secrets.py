@@ -8,6 +8,8 @@ import pytest
 
 from heroctl_core.base.secret_files import resolve_credential_path
 from heroctl_core.config import load, model
+from heroctl_core.config.arguments import parse_backup
+from heroctl_core.config.shared import parse_blocks
 from heroctl_core.crypto.keys import BackupKey
 from tests.harness.config_files import list_config_errors, write_config
 
@@ -67,8 +69,11 @@ def test_key_file_is_accepted_with_systemd_credentials(
     (configured,) = load.load(write_config(tmp_path, text)).backup.encryption_key_file
     assert resolve_credential_path(configured) == credentials / "backup.key"
     assert resolve_credential_path(tmp_path / "vault/backup.key") == tmp_path / "vault/backup.key"
-    load.load_tree({"backup": {"encryption_key_file": f"{tmp_path}/shared/backup.key"}}, "shared")
-    assert resolve_credential_path(tmp_path / "shared/backup.key") == credentials / "backup.key"
+    shared, argument = tmp_path / "shared/backup.key", tmp_path / "argument/backup.key"
+    parse_blocks({"alerts": [{"type": "webhook", "name": "chat", "url_file": str(shared)}]})
+    assert resolve_credential_path(shared) == credentials / "backup.key"
+    parse_backup({"storage": tmp_path}, key_file=argument)
+    assert resolve_credential_path(argument) == argument
 
 
 def test_recipients_are_validated_on_load(tmp_path: Path) -> None:
