@@ -64,9 +64,6 @@ def _convert_object(kind: str, item: dict[str, Any], conversion: Conversion) -> 
                     "digits, '_', '.' and '-', followed by a colon and a space"
                 )
             path = f"{subject}: {field}.{key}"
-            if value is None:
-                advice = "quote a value that begins with # or &"
-                conversion.warnings.append(f"{path} has no value and is stored empty: {advice}")
             if key in values:
                 reason = f"the other value of {key}, which {field} overrides"
                 conversion.omit(subject, reason, is_harmless=True)

@@ -15,7 +15,8 @@ import yaml
 from .. import limits
 from ..base import json_text
 from ..base.text import TextParseError
-from .yaml_text import iter_events
+from .yaml_hints import LINE_BREAK
+from .yaml_text import COMMENT_AS_VALUE, iter_events
 
 _TAG: Final = "tag:yaml.org,2002:"
 _PLAIN_TAGS: Final = frozenset(
@@ -38,7 +39,7 @@ def parse_foreign_documents(text: str) -> list[Any]:
     if json_text.looks_like_json(text):
         return [json_text.load(text)]
     events = iter_events(text)
-    builder = _ValueBuilder(events, min(_MAX_EXPANSION * len(text), limits.TEXT_BYTES))
+    builder = _ValueBuilder(events, text)
     starts = (event for event in events if isinstance(event, yaml.DocumentStartEvent))
     return [value for _ in starts if (value := builder.build(next(events), 0)) is not None]
 
@@ -58,9 +59,10 @@ class _Anchored(NamedTuple):
 class _ValueBuilder:
     """Convert YAML events to plain values, within a budget that aliases cannot exceed."""
 
-    def __init__(self, events: Iterator[Any], budget: int) -> None:
+    def __init__(self, events: Iterator[Any], text: str) -> None:
         self._events = events
-        self._budget = budget
+        self._lines = LINE_BREAK.split(text)
+        self._budget = min(_MAX_EXPANSION * len(text), limits.TEXT_BYTES)
         self._deepest = 0
         self._anchors: dict[str, _Anchored] = {}
 
@@ -93,6 +95,11 @@ class _ValueBuilder:
     def _build_new(self, event: Any, depth: int) -> Any:
         is_scalar = isinstance(event, yaml.ScalarEvent)
         self._charge(event, 1 + len(event.value) if is_scalar else 1, depth)
+        if depth and _get_plain_text(event) == "":
+            mark = event.start_mark
+            if event.anchor or COMMENT_AS_VALUE.match(self._lines[mark.line], mark.column):
+                problem = "the value is empty: quote one that begins with # or &, or write null"
+                raise TextParseError(problem, *_get_position(event))
         if is_scalar and (event.tag == _TAG + "null" or _get_plain_text(event) in _NULLS):
             return None
         if event.tag not in _PLAIN_TAGS:

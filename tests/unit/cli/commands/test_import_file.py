@@ -203,6 +203,12 @@ def test_kubernetes_values_keep_their_spelling(cli: Any, served: ServedNode) -> 
     assert SECRET not in done.err
 
 
+def test_kubernetes_value_may_be_quoted_or_really_empty(cli: Any, served: ServedNode) -> None:
+    text = SECRET_HEAD + "stringData: #all\n  a: '#b'\n  b: # none\n  c: &c d #e\n  d:"
+    assert cli("import", "-", "--apply", stdin=text).code == 0
+    assert [served.node.secrets.get(f"a/{key}").value for key in "abcd"] == [b"#b", b"", b"d", b""]
+
+
 def test_consul_export_becomes_text_settings(cli: Any, served: ServedNode) -> None:
     done = import_rest(cli, served, stdin=CONSUL)
     assert read_settings(served) == {"app/port": "080", "app/empty": ""}
@@ -346,6 +352,10 @@ def test_compose_volume_stays_on_the_chosen_machine(cli: Any) -> None:
         ("A=1\nB..C=2\n", '".."'),
         (SECRET_HEAD + f"data: {{a: YQ==, b: {SECRET}}}", "data.b is not valid base64"),
         (SECRET_HEAD + "stringData: {a: 1, a: 2}", "duplicate key"),
+        (SECRET_HEAD + f"stringData:\n  a: #{SECRET}", "begins with # or &"),
+        (SECRET_HEAD + f"stringData:\n  a: &{SECRET}", "begins with # or &"),
+        (f"services:\n a:\n  image: a\n  environment:\n   A: #{SECRET}", "5:6: the value is empty"),
+        (f"services:\n a:\n  image: a\n  command:\n  - #{SECRET}\n", "begins with # or &"),
         (SECRET_HEAD + f"stringData: {{a: b, password:{SECRET}}}", "key 2 of stringData"),
         ('[{"key": "a", "value": "YQ==", "Value": "Yg=="}]', "entry 1 has a field twice"),
         (SECRET_HEAD + f"stringData:\n  a: !{SECRET} x", "tags are not supported"),
@@ -423,8 +433,6 @@ def test_importing_again_keeps_the_metadata_of_secrets(cli: Any, served: ServedN
 @pytest.mark.parametrize(
     ("text", "warning"),
     [
-        (SECRET_HEAD + f"stringData:\n  a: #{SECRET}", "stringData.a has no value"),
-        (SECRET_HEAD + f"stringData:\n  a: &{SECRET}", "stringData.a has no value"),
         ("services: {a: {image: a, environment: [A=1, A=2]}}", "A: a later entry sets it again"),
         ("services: {a: {image: a, command: []}}", "the empty command"),
     ],
