@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import json
 import traceback
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
 import jinja2
+from jinja2 import nodes
+from jinja2.filters import make_attrgetter, sync_do_join
 from jinja2.sandbox import ImmutableSandboxedEnvironment
 
 from heroctl_core.base.redaction import HIDDEN
@@ -68,8 +70,11 @@ class ValueTemplate:
             newline_sequence="\r\n" if "\r\n" in text else "\n",
         )
         environment.filters["tojson"] = _format_json  # Jinja2's own filter escapes for HTML.
+        environment.filters.update(join=_join, _printed=_format_printed_value)
         try:
-            self._template = environment.from_string(text)
+            tree = _format_concatenated(environment.parse(text))
+            tree.set_environment(environment)
+            self._template = environment.from_string(tree)
         except jinja2.TemplateSyntaxError as error:
             raise ConfigError(f"{file}:{error.lineno}: {error.message}") from None
         except RecursionError:
@@ -183,6 +188,26 @@ def _find_matched(selectors: set[Selector], values: Sequence[StoredValue]) -> se
 
 def _format_json(value: object, indent: int | None = None) -> str:
     return json.dumps(value, ensure_ascii=False, indent=indent, sort_keys=True)
+
+
+def _format_concatenated(template: nodes.Template) -> nodes.Template:
+    """Make the operator `~` spell its operands as they would be printed."""
+    for concatenation in list(template.find_all(nodes.Concat)):
+        concatenation.nodes = [
+            nodes.Filter(operand, "_printed", [], [], None, None, lineno=operand.lineno)
+            for operand in concatenation.nodes
+        ]
+    return template
+
+
+@jinja2.pass_eval_context
+def _join(
+    context: nodes.EvalContext, items: Iterable[Any], d: str = "", attribute: str | None = None
+) -> str:
+    """Join like Jinja2's filter, but spell the items as they would be printed."""
+    if attribute is not None:
+        items = map(make_attrgetter(context.environment, attribute), items)
+    return sync_do_join(context, map(_format_printed_value, items), d)
 
 
 def _format_printed_value(value: object) -> object:
