@@ -177,7 +177,8 @@ def fail_in_server(node: ControlPlane, client: Client) -> None:
         raise RuntimeError("a defect")
 
     client.secrets.put("shared", Marked.value, metadata={"jobs": "*"})
-    client.secrets.put("shared", Marked.value)  # This logs a warning.
+    with reported():
+        client.secrets.put("shared", Marked.value)  # This would remove the metadata.
     with patch.object(node.secrets, "_get_keyring", raise_defect):
         with reported():
             client.secrets.put("db", Marked.value)

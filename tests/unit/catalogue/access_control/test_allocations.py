@@ -94,7 +94,7 @@ def test_access_ends_when_the_job_is_stopped_or_the_secret_is_unshared(placed: C
     placed.settings.put("heroctl/allocations/shop-web", stopping.to_json())
     assert not may_read(placed, "db")
     place(placed, "shop-web", "n1", version)
-    placed.secrets.put("db", "first")
+    placed.secrets.put("db", "first", metadata={})
     assert not may_read(placed, "db") and not may_read(placed, "db", version=1)
 
 
