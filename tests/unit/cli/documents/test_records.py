@@ -80,7 +80,7 @@ def test_record_written_by_an_older_cli_is_accepted(cli: Any, served: ServedNode
     """An older CLI writes only the first secret, without a reference to the others."""
     names = [f"j{n}" for n in range(9)]
     assert cli("apply", "--prune", "s", "-f", "-", stdin=build_documents(names)).code == 0
-    served.node.secrets.put("s.applied", "{}")
+    served.node.secrets.put("s.applied", "{}", metadata={})
     done = cli("apply", "--prune", "s", "--yes", "-f", "-", stdin=build_documents(names[:7]))
     assert done.code == 0, done.err
     assert list_job_names(served) == names[:7]
