@@ -56,7 +56,7 @@ def test_client_fails_over_from_a_frozen_node(
             "revision": 1
         }
         assert client.address == server.address
-    assert b"Idempotency-Key: " + b"AB" * 16 in server.requests[0]
+    assert b"Idempotency-Key: " + b"ab" * 16 in server.requests[0]
     with connect_to_first_reachable([frozen, server.address]) as client:
         assert client.get("/v1/jobs").body == {"revision": 1}
 
