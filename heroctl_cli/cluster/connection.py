@@ -263,9 +263,15 @@ def _resolve_cluster_context(addr: str | None) -> discovery.ClusterContext | Non
 
 
 def _reject_conflicting_environment() -> None:
-    """Raise UsageError if the environment selects two clusters and no option picks one."""
-    if not _get_context_option() and not _find_explicit_flags("addr"):
-        check_environment_selects_one_cluster()
+    """Raise UsageError if HEROCTL_ADDR competes with another way to select a cluster."""
+    if _get_context_option() or _find_explicit_flags("addr"):
+        return
+    if os.environ.get("HEROCTL_ADDR") and _find_explicit_flags("data_dir"):
+        raise UsageError(
+            "HEROCTL_ADDR and --data-dir both select a cluster",
+            hint='unset HEROCTL_ADDR, or to use that cluster, add --addr "$HEROCTL_ADDR"',
+        )
+    check_environment_selects_one_cluster()
 
 
 def _get_context_option() -> str | None:

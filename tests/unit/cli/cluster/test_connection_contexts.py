@@ -84,6 +84,21 @@ def test_environment_that_selects_two_clusters_is_refused(
             assert cli("job", "list").code == 0
 
 
+def test_data_directory_is_not_overridden_by_the_address_of_the_environment(
+    served: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    token = served.token()
+    monkeypatch.delenv("HEROCTL_DATA_DIR", raising=False)
+    monkeypatch.setenv("HEROCTL_ADDR", address := f"unix:{served.socket}")
+    refused = cli("acl", "reset", "--yes", "--data-dir", tmp_path / "other")
+    assert refused.code == 2 and "unset HEROCTL_ADDR, or" in refused.err, refused.err
+    assert served.node.acl.authenticate(token)
+    reset = ("acl", "reset", "--yes", "--data-dir", served.socket.parent)
+    assert 'add --addr "$HEROCTL_ADDR"' in refused.err and cli(*reset, "--addr", address).code == 0
+    monkeypatch.delenv("HEROCTL_ADDR")
+    assert cli(*reset).code == 0
+
+
 def test_flags_override_environment_variables(
     served_as_context: ServedNode, cli: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
