@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import product
 
 from ...toolkit.jobs import (
     JobSpec,
@@ -12,7 +13,7 @@ from ...toolkit.jobs import (
     place_volumes,
     select_left_volumes,
 )
-from .plan import Observation
+from .plan import Observation, list_placed
 from .waits import advise_edit
 
 
@@ -42,10 +43,18 @@ def find_volume_swap(previous: JobStatus | None, spec: JobSpec, seen: Observatio
     """Return why `spec` must not apply if it swaps a volume that is in use for a new one."""
     volumes = _find_used_volumes(previous, spec, seen)
     left = select_left_volumes(volumes, spec)
-    added = place_volumes(spec, spec.machines) - volumes
-    if not (left and added):
+    if previous:  # A lost machine still reports the job after it was removed from the spec.
+        left -= {each for each in previous._left_volumes if each.machine not in list_placed(seen)}
+    new_machines = set(spec.machines) - {each.machine for each in volumes}
+    swaps = [
+        (old, new)
+        for old, new in product(left, place_volumes(spec, spec.machines) - volumes)
+        if old.machine == new.machine
+        or (old.machine not in spec.machines and new.machine in new_machines)
+    ]
+    if not swaps:
         return None
-    old, new = min(left), min(added)
+    old, new = min(swaps)
     kind = "volumes" if old.machine == new.machine else "machines"
     return (
         f"volume {new.name} on {new.machine} would start without the data of volume {old.name} on "

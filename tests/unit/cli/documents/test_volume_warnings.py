@@ -94,6 +94,33 @@ def test_machine_can_be_added_while_a_left_volume_is_remembered(fleet: Simulated
     assert fleet.find_images("db") == {"b": "v1", "c": "v1"}
 
 
+def test_unrelated_changes_of_machines_and_volumes_are_no_swap(fleet: SimulatedFleet) -> None:
+    both = [*VOLUMES, {"name": "new", "path": "/new"}]
+    deploy(fleet, machines=["a", "b"])
+    assert deploy(fleet, machines=["a"], volumes=both) == ["b"]
+    assert fleet.read_status("db").state == "stable"
+    fleet.disconnect("c")
+    deploy(fleet, machines=["a", "c"], volumes=both)
+    deploy(fleet, machines=["a", "c"], image="v2")  # The job has not started on c yet.
+    assert fleet.find_images("db") == {"a": "v2"}
+
+
+def test_last_report_of_a_removed_machine_blocks_no_new_one(fleet: SimulatedFleet) -> None:
+    deploy(fleet, machines=["a", "b"])
+    fleet.disconnect("b")
+    assert deploy(fleet, machines=["a"]) == ["b"]
+    deploy(fleet, machines=["a", "c"])
+    fleet.cp.nodes.delete("b")
+    fleet.settle()
+    assert fleet.read_status("db").state == "stable" and "c" in fleet.find_images("db")
+
+
+def test_move_with_a_new_name_is_refused_even_after_a_rollback(fleet: SimulatedFleet) -> None:
+    assert deploy(fleet, machines=["a"], volumes=[], image="crash") == ["a"]
+    deploy(fleet, machines=["b"], volumes=[{"name": "new", "path": "/data"}])
+    assert_refused(fleet, "list both machines")
+
+
 def test_move_after_a_pause_and_the_loss_of_the_machine(cli: Cli, fleet: SimulatedFleet) -> None:
     assert "warning" not in write(cli, "apply", replicas=0)
     assert settle(fleet) == []
