@@ -108,6 +108,8 @@ def _plan_write_for_document(rows: BatchReadResult, document: ResourceDocument) 
     except CommandRejected as error:
         if error.reason != "denied":
             raise
+        if document.kind == "token":  # Only the node can then refuse to revive an expired one.
+            document = replace(document, body={**document.body, "meta": {"applied": True}})
         return PlanStep(
             "change", *key, document=document, reason="no read permission, so it is always written"
         )

@@ -11,9 +11,10 @@ from typing import Annotated, Any, Final
 from ..base.clock import parse_duration_s
 from ..base.formatting import quote_last_argument
 from ..catalogue.access_control.acl import ANONYMOUS
-from ..catalogue.access_control.authorization import Actor
+from ..catalogue.access_control.authorization import Actor, check_permission
 from ..catalogue.catalogue import ResourceServices
 from ..catalogue.values import invalid_input
+from ..errors import Conflict
 from ..kinds import KINDS
 from ..responses.cluster import KeyRotationJson
 from ..responses.common import ListJson, WrittenJson
@@ -223,7 +224,7 @@ def put_token(
     actor: Actor,
     name: str,
     expect: int | None,
-    request_id: bytes | None,
+    call: ApiCall,
     *,
     policies: list[str] | None = None,
     roles: list[str] | None = None,
@@ -232,10 +233,24 @@ def put_token(
 ) -> ApiReply:
     """Create or update a token. The secret of a new token appears only in this response."""
     fields = _parse_token_fields(node, policies, roles, expires)
+    if call.body.get("meta") == {"applied": True}:  # `apply` could not read the token itself.
+        _refuse_revival(node, actor, name, fields[-1])
     written = node.acl.tokens._put(
-        name, *fields, expect, request_id, actor, is_duration=_is_duration(expires)
+        name, *fields, expect, call.request_id, actor, is_duration=_is_duration(expires)
     )
     return build_write_reply(written)
+
+
+def _refuse_revival(node: ApiNode, actor: Actor, name: str, expires_ms: int | None) -> None:
+    check_permission(actor, "write", "acl", name)
+    token = node.acl.tokens.get(name, default=None)
+    old_ms = None if token is None else token.expires_ms
+    if old_ms is not None and old_ms != expires_ms and old_ms <= node.acl._time_ms():
+        raise Conflict(
+            f"token {name}: it has expired, and apply does not revive it",
+            hint="remove the document, or with a token that may read it, run: "
+            f"heroctl acl token extend --expires 90d {quote_last_argument(name)}",
+        )
 
 
 @operation(

@@ -39,8 +39,9 @@ from tests.harness.in_memory.memory_node import MemoryNode, serve
 class AgingNode:
     """An in-memory node with real alerts and maintenance, whose clock the test advances."""
 
-    def __init__(self, node: MemoryNode, clock: ManualClock, directory: Path) -> None:
+    def __init__(self, node: MemoryNode, clock: ManualClock, directory: Path, address: str) -> None:
         self.node = node
+        self.address = address
         self._clock = clock
         self.memory = MemoryLimit()
         catalogue = node._catalogue
@@ -102,7 +103,7 @@ def aging(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AgingNode
     clock = ManualClock(time_ms=1_790_000_000_000)
     with serve(tmp_path, clock=clock) as served:
         monkeypatch.setenv("HEROCTL_DATA_DIR", str(tmp_path))
-        yield AgingNode(served.node, clock, tmp_path)
+        yield AgingNode(served.node, clock, tmp_path, served.address)
 
 
 def run(cli: Cli, *commands: str) -> None:
@@ -147,6 +148,30 @@ def test_apply_renews_a_valid_token_but_never_revives_one(
         aging.node.acl.authenticate(text)
     run_hinted_commands(cli, refused.err)
     assert apply(expires).code == 0 and aging.node.acl.authenticate(text)
+
+
+def test_apply_by_a_caller_who_may_only_write_revives_no_token(
+    aging: AgingNode, cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    acl = aging.node.acl
+    acl.put_policy("pipeline", [{"resource": "*", "name": "b*", "actions": ["write"]}])
+    monkeypatch.setenv("HEROCTL_TOKEN", str(acl.put_token("pipeline", ["pipeline"]).text))
+    token = {"kind": "token", "name": "billing", "policies": [], "expires": "1h"}
+
+    def apply(banner: str) -> CommandResult:
+        documents = json.dumps([token, {"kind": "setting", "name": "banner", "value": banner}])
+        return cli("apply", "-f", "-", "--addr", aging.address, stdin=documents)
+
+    text = aging.put_token(0.04)
+    assert apply("first").code == 0
+    aging.alerts_after(0.05)
+    refused = apply("second")
+    assert refused.code == 14 and "token billing: it has expired" in refused.err, refused.err
+    assert aging.node.settings.get("banner").value == "first"
+    with pytest.raises(Denied):
+        acl.authenticate(text)
+    run_hinted_commands(cli, refused.err)
+    assert apply("third").code == 0 and acl.authenticate(text)
 
 
 def test_extend_removes_an_expiry_and_creates_no_token(aging: AgingNode, cli: Cli) -> None:
