@@ -210,7 +210,7 @@ def _check_deny_pattern(field: str, rule: Mapping[str, Any]) -> None:
         raise CommandRejected(
             "invalid",
             f"{field} would deny nothing with {pattern!r}: {mistake}",
-            hint="if a name really has such a character, write ? in its place",
+            hint="correct the rule; only if a single name has that character, write ? in its place",
         )
 
 

@@ -88,6 +88,19 @@ def test_library_and_api_refuse_the_policy(served: ServedNode) -> None:
     assert not acl.list_policies()
 
 
+def test_hint_for_a_list_leads_to_rules_that_deny(served: ServedNode) -> None:
+    """`pay-*??hr-*` would be accepted, and would deny neither prefix."""
+    acl = served.node.acl
+    with pytest.raises(Invalid) as refused:
+        acl.put_policy("look", RULES)
+    assert str(refused.value.hint).startswith("correct the rule; only if a single name")
+    denials = [{**RULES[1], "name": pattern} for pattern in ("pay-*", "hr-*")]
+    acl.put_policy("look", [{**RULES[0], "name": "*"}, *denials])
+    acl.put_token("auditor", ["look"])
+    allowed = [job for job in ("pay-1", "hr-1", "web") if acl.can("auditor", "read", "job", job)]
+    assert allowed == ["web"]
+
+
 def test_question_mark_denies_a_name_with_an_unusual_character(served: ServedNode) -> None:
     acl = served.node.acl
     with pytest.raises(Invalid) as refused:
