@@ -199,8 +199,11 @@ class ServiceConverter:
     def _add_variable(self, name: str, text: str) -> None:
         unset: set[str] = set()
         value = self._variables.interpolate(text, unset)
-        if unset and any(map(SECRET_VARIABLE.search, [name, *unset])):
-            raise UnsupportedService(f"the variable {self._variables.describe_unset(min(unset))}")
+        # A value in .env that a dollar sign has cut off is usually a password or its hash.
+        cut_off = {each for each in unset if self._variables.get(each) is not None}
+        if cut_off or (unset and any(map(SECRET_VARIABLE.search, [name, *unset]))):
+            missing = self._variables.describe_unset(min(cut_off or unset))
+            raise UnsupportedService(f"the variable {missing}")
         for missing in map(self._variables.describe_unset, sorted(unset)):
             self.notes.append(f"{missing}, and is replaced by nothing")
         is_from_outside = self._variables.find_outside_variable(text) is not None

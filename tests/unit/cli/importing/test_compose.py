@@ -187,7 +187,7 @@ services:
 """
     done = cli("import", write("compose.yaml", text))
     assert "not imported: service db: the variable DB_PASSWORD refers to a variable" in done.err
-    assert "service web: TEXT refers to a variable" in done.err
+    assert "not imported: service web: the variable TEXT refers to a variable" in done.err
     assert "SHOP_" not in done.err, "the text after a dollar sign can be part of a password"
 
 
