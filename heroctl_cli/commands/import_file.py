@@ -101,7 +101,7 @@ def _format_partial_import(file: str) -> str:
         return "".join(f" --{name} {shell_quote(given[name])}" for name in names if given[name])
 
     # The file holds secrets. Without a suffix, `apply -f DIRECTORY` never reads it by accident.
-    draft = f"import-{os.getpid()}"
+    draft = shell_quote(f"import-{os.getpid()}")
     return (
         f"heroctl import {shell_quote(file)}{format_options('prefix', 'machine')} --to {draft} && "
         f"heroctl apply -f {draft}{format_options('addr', 'context')} && rm {draft}"

@@ -193,15 +193,15 @@ def _build_line_break_error(name: str, file: str) -> UsageError:
         "context": output.get_settings().context,
         "expect": context.params["expect"],
     }
-    options = (f"--{key} {shell_quote(str(v))} " for key, v in given.items() if v is not None)
-    put = f"heroctl secret put {''.join(options)}--from-file"
+    options = "".join(f"--{k} {shell_quote(str(v))} " for k, v in given.items() if v is not None)
+    put = f"heroctl secret put {options}--from-file"
     redirection = "" if file == "-" else f" < {shell_quote(file)}"
-    last = quote_last_argument(name)
     return UsageError(
         f"{'stdin' if file == '-' else file} is one line, and its line break would be part of "
         f"secret {name}",
-        hint=f"to store it without: tr -d '\\r\\n'{redirection} | {put} - {last}; "
-        f"to keep it: {put} {shell_quote(file)} --keep-newline {last}",
+        hint=f"to store it without: tr -d '\\r\\n'{redirection} | {put} - "
+        f"{quote_last_argument(name)}; "
+        f"to keep it: {put} {shell_quote(file)} --keep-newline {quote_last_argument(name)}",
     )
 
 

@@ -112,7 +112,8 @@ def keep_cipher_text_genuine(kind: int, body: list[Any]) -> list[Any]:
         value = body[position]
         genuine = EXAMPLE_BODIES[kind][position]
         if field in CIPHER_FIELDS and isinstance(value, bytes | bytearray):
-            is_secret = kind == c.PutSecret.kind and find_name_error(body[0]) is None
+            is_put = kind in (c.PutSecret.kind, c.PutSecretValue.kind)
+            is_secret = is_put and find_name_error(body[0]) is None
             body[position] = KEYRING.seal(body[0], b"value") if is_secret else genuine
         elif field in CIPHER_FIELDS and type(value) is list is type(genuine):
             body[position] = [genuine[0] if isinstance(v, bytes | bytearray) else v for v in value]

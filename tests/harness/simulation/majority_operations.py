@@ -37,7 +37,7 @@ def _hold_lock(catalogue: Catalogue, name: str) -> bool:
 def _register_task(catalogue: Catalogue, name: str) -> bool:
     """Acquire and renew a task's lock, and record the task, as its runner does."""
     lock = TASK_LOCK_PREFIX + name
-    lease = catalogue.writer.new_request_id()
+    lease = bytes(catalogue.writer.new_request_id())
     fence = catalogue.leases.take(lock, lease, name, 15.0, "", catalogue.writer.new_request_id())
     is_renewed = lease in catalogue.leases.renew({lease: lock}).result().alive
     catalogue.tasks._claim(name, _PLAN, TaskHolder(name, fence))
