@@ -212,8 +212,9 @@ def test_first_call_after_restart_waits_for_quorum(three: ThreeNodes, wait_s: fl
     name = three.followers()[0]
     three.stop(name)
     three.nodes[name] = ControlPlane.open(three.config(name), wait_s=wait_s)
-    assert three.nodes[name].jobs.put("first", {}).revision == 1
-    assert [job.name for job in three.nodes[name].jobs.list()] == ["first"]
+    written = three.nodes[name].jobs.put("first", {})  # The nodes' own metrics may precede it.
+    listed = three.nodes[name].jobs.list()
+    assert [(job.name, job.revision) for job in listed] == [("first", written.revision)]
 
 
 def test_node_with_wrong_key_stops(three: ThreeNodes, tmp_path: Path) -> None:
