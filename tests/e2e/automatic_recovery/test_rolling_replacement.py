@@ -92,6 +92,20 @@ def test_joiner_recovers_after_its_cluster_has_ended(
     assert joiner.settings.get("greeting").value == "hello"
 
 
+def test_member_that_joined_after_the_first_snapshot_closes_without_an_error(
+    deployment: Deployment,
+) -> None:
+    for node in deployment.old:
+        node.close()
+    nodes = [deployment.open("new", number) for number in range(3)]
+    wait(lambda: all(node.status().is_ready for node in nodes))
+    follower = next(node for node in nodes if node.status().raft.role == "follower")
+    wait(lambda: all(follower._wiring.backups.services.continuous.find_stored_revisions().values()))
+    # As after a Raft snapshot, its journal cannot show that nothing has changed since the backup.
+    follower._runtime.call(follower._runtime.machine._reset_change_history).result()
+    follower.close()
+
+
 @pytest.mark.long
 def test_open_waits_for_the_recovery_if_the_cluster_ends_meanwhile(
     deployment: Deployment, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
