@@ -353,6 +353,7 @@ def test_periodic_save_is_uploaded_without_another_interval(shop, monkeypatch):
     monkeypatch.setattr(data_thread, "SAVE_EVERY_MIN_S", 0.05)
     shop.add("a")
     with open_shop(backup={"storage": ["backups"], "continuous": {"every_s": 3600}}) as cp:
+        wait(cp.backups.archives)  # A later first snapshot would take the place of the save.
         cp.backups.run()
         cp.backups.flush()
         data = cp._wiring.hooks.data
@@ -370,8 +371,8 @@ def test_periodic_save_skips_an_unchanged_file(shop, monkeypatch):
     may_have_changed = MemberData.may_have_changed
 
     def note_answer(data):
-        answers.append(may_have_changed(data))
-        return answers[-1]
+        answers.append(answer := may_have_changed(data))
+        return answer
 
     monkeypatch.setattr(MemberData, "may_have_changed", note_answer)
     monkeypatch.setattr(data_thread, "SAVE_EVERY_MIN_S", 0.02)
