@@ -377,14 +377,14 @@ def test_snapshot_that_is_postponed_is_only_logged(script, monkeypatch, caplog):
 def test_signal_during_the_due_work_ends_it_and_keeps_the_writes(script, monkeypatch, caplog):
     script.run(recover=True)
     cp = script.open(recover=True)
-    cp.settings.put("last", 1)
-    segments = script.list_objects("changes/*.piece")
+    revision = cp.settings.put("last", 1).revision
     with monkeypatch.context() as patch:
         patch.setattr(due_work.DueWork, "finish", finish := Mock(side_effect=SystemExit))
         with pytest.raises(SystemExit):
             cp.close()
     assert finish.call_count == 1
-    assert {*script.list_objects("changes/*.piece")} - {*segments}
+    segments = map(parse_segment_name, script.list_objects("changes/*.piece"))
+    assert any(segment.after < revision <= segment.revision for segment in segments)
     assert "before its due snapshot" in caplog.text
     script.run(0, recover=True)  # The directory has been released.
 
