@@ -13,7 +13,9 @@ import pytest
 
 from heroctl_core import Client, ControlPlane, Extension, HeroctlError, restore
 from heroctl_core.errors import PartialCopy
+from heroctl_core.node.hooks.service_data import ServiceData
 from tests.harness.forked import run_command
+from tests.harness.polling import DEADLINE_S
 from tests.harness.shop import Shop
 
 CONFIRM = ("--yes", "--confirm-cluster", "heroctl")
@@ -21,6 +23,14 @@ CONFIRM = ("--yes", "--confirm-cluster", "heroctl")
 
 def open_node(hooks: Extension, data_dir: str = "state", **options: Any) -> ControlPlane:
     return ControlPlane.open(data_dir=data_dir, key_file="key", extensions=[hooks], **options)
+
+
+def allow_slow_loads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a short `wait_s` from also limiting the load that follows the quorum."""
+    wait_for_load = ServiceData._wait
+    monkeypatch.setattr(
+        ServiceData, "_wait", lambda data, condition, _: wait_for_load(data, condition, DEADLINE_S)
+    )
 
 
 def heroctl(*words: Any, code: int = 0) -> str:

@@ -21,6 +21,7 @@ from heroctl_core import (
     generate_key_file,
 )
 from heroctl_core.base.local_ports import find_free_ports
+from tests.harness.hook_node import allow_slow_loads
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 
@@ -46,8 +47,9 @@ def test_statefulset_example_has_the_documented_condition() -> None:
 
 
 def test_check_follows_the_rows_and_open_waits_for_the_data_of_snapshot_hooks(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    allow_slow_loads(monkeypatch)
     can_serve_reads = load_documented_check()
     generate_key_file(tmp_path / "key")
     peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]

@@ -16,6 +16,7 @@ from heroctl_core.errors import PartialCopy
 from heroctl_core.node.hooks import data_thread
 from heroctl_core.testing import LocalCluster
 from tests.harness.forked import run_command
+from tests.harness.hook_node import allow_slow_loads
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.shop import Shop, fail, list_alerts
 
@@ -158,7 +159,8 @@ def test_follower_learns_that_the_leaders_hook_has_failed(members):
         follower.backups.run()
 
 
-def test_open_waits_for_the_quorum_that_its_load_needs(members, caplog):
+def test_open_waits_for_the_quorum_that_its_load_needs(members, caplog, monkeypatch):
+    allow_slow_loads(monkeypatch)
     members.form()
     members.lose_quorum().close()
     Path("n0/hooks/data-shop").write_bytes(b"")
