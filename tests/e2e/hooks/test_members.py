@@ -128,6 +128,7 @@ def test_forced_bootstrap_from_an_older_snapshot_loads_it(members):
 def test_emergency_snapshot_does_not_become_a_backup(members):
     """It has rows that the cluster never had, so change segments would not replay onto it."""
     members.form(backup="backups")
+    wait(members.nodes[0].backups.archives)  # Otherwise the first scheduled run would come later.
     members.nodes[0].backups.run()
     survivor = members.lose_quorum()
     before = set(Path("n0/backups").glob("*.tar.gz*"))
