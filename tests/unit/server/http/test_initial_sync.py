@@ -285,6 +285,15 @@ def test_concurrent_initial_syncs_are_limited(
 def test_client_that_does_not_read_loses_its_sync_slot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    send_rows = initial_sync.InitialSyncSender._send_rows
+
+    async def send_then_extend_timeout(*arguments: Any) -> None:
+        try:
+            await send_rows(*arguments)
+        finally:  # On a busy machine, the short timeout would also end the next client's sync.
+            monkeypatch.setattr(initial_sync, "_READ_TIMEOUT_S", LONG_S)
+
+    monkeypatch.setattr(initial_sync.InitialSyncSender, "_send_rows", send_then_extend_timeout)
     monkeypatch.setattr(limits, "INITIAL_SYNCS", 1)
     monkeypatch.setattr(initial_sync, "_READ_TIMEOUT_S", 0.3)
     with serve(tmp_path) as served:
