@@ -17,6 +17,7 @@ from .base.codec import pack_canonical, unpack
 from .base.model_loading import UnknownName
 from .base.plain_values import Converter, build_converter
 from .base.unknown_fields import CONVERSION_ERRORS, UnknownFields, has_named_fields
+from .base.version_prefix import add_version_prefix, split_version_prefix
 from .errors import Invalid, UnsupportedVersion, UsageError
 from .state.extensions import Apply, CallRules, CallStamp, Extension, Refusal, Reply
 from .state.table_view import TableView
@@ -30,8 +31,6 @@ if TYPE_CHECKING:
     from .client.aio.client import AsyncClient
     from .cluster import Cluster
 
-_VERSION_MARK: Final = b"\xc1hv"  # Neither msgpack nor UTF-8 can start with the byte 0xC1.
-_HEADER_BYTES: Final = len(_VERSION_MARK) + 2
 _ANY: Final[Any] = Any
 
 
@@ -219,7 +218,7 @@ class TypedExtension(Extension, Generic[C, R, T]):
 
     def _deserialize(self, data: bytes, noun: str) -> tuple[TypedExtension[Any, Any, Any], Any]:
         """Return the definition that wrote a row or a result, and the plain value."""
-        version, data = _split_version_prefix(data)
+        version, data = split_version_prefix(data)
         if (writer := self._versions.get(version)) is None:
             raise UnsupportedVersion(
                 f"version {version} of extension {self.name} wrote this {noun}, not {self.version}",
@@ -232,13 +231,11 @@ class TypedExtension(Extension, Generic[C, R, T]):
         data = self._functions["serialize"](plain)
         if type(data) is not bytes:
             raise TypeError(f"serialize returned {type(data).__name__}, not bytes")
-        if self.version == 1 and not data.startswith(_VERSION_MARK):
-            return data
-        return _VERSION_MARK + self.version.to_bytes(2) + data
+        return add_version_prefix(self.version, data)
 
     def _read_call_version(self, payload: bytes) -> int:
         """Return the version of a command, so that an older one needs no upgraded members."""
-        version, _ = _split_version_prefix(payload)
+        version, _ = split_version_prefix(payload)
         return min(max(version, 1), self.version)  # The call refuses any other version.
 
     def _get_user_apply(self) -> object:
@@ -256,7 +253,7 @@ class TypedExtension(Extension, Generic[C, R, T]):
         rules: CallRules = CallRules.CURRENT,
     ) -> dict[str, bytes | None] | Reply[bytes, bytes | None] | Refusal:
         """Apply a command with the extension version that encoded it."""
-        version, data = _split_version_prefix(payload)
+        version, data = split_version_prefix(payload)
         if not 1 <= version <= stamp.version:  # Only `stamp.version` is known to be on every voter.
             return Refusal(
                 "invalid", f"the node does not have version {version} of extension {self.name}"
@@ -289,12 +286,6 @@ class TypedExtension(Extension, Generic[C, R, T]):
         if not isinstance(returned, Reply):
             return changes
         return Reply(changes, decoded.encode_result(returned.result))
-
-
-def _split_version_prefix(data: bytes) -> tuple[int, bytes]:
-    if not data.startswith(_VERSION_MARK):
-        return 1, data
-    return int.from_bytes(data[len(_VERSION_MARK) : _HEADER_BYTES]), data[_HEADER_BYTES:]
 
 
 class _DecodedRows(Mapping[str, R]):

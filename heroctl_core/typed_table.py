@@ -27,10 +27,24 @@ class _BoundTable(Generic[C, R, T]):
         self._extension = extension
         self._table = table
         self._encode: Callable[[C], bytes] = extension.encode_command
-        self._decode: Callable[[bytes], R] = extension.decode_row
 
     if not TYPE_CHECKING:
         __class_getitem__ = classmethod(GenericAlias)  # The type of the results is optional.
+
+    def call_command(self, command: C) -> Any:
+        """Build a call as a part of `transaction`. Nothing is sent, and `apply` has not run yet.
+
+        Args:
+            command: The command to pass to `apply`.
+
+        Raises:
+            Invalid: The command cannot be serialized.
+        """
+        return self._table.call_command(self._encode(command))
+
+    def _decode(self, key: str, row: bytes) -> R:
+        value: R = self._extension.decode_row(row)
+        return value
 
     def _decode_result(self, called: CallResult[Any]) -> CallResult[T]:
         if called._result is None:
@@ -78,7 +92,7 @@ class TypedTable(_BoundTable[C, R, T]):
             UnsupportedVersion: A newer version of the extension wrote the row.
         """
         row = self._table.get(key, consistency=consistency)
-        return None if row is None else self._decode(row)
+        return None if row is None else self._decode(key, row)
 
     def to_dict(
         self, prefix: str = "", *, consistency: Consistency = "linearizable"
@@ -95,7 +109,7 @@ class TypedTable(_BoundTable[C, R, T]):
             UnsupportedVersion: A newer version of the extension wrote one of the rows.
         """
         rows = self._table.list(prefix, consistency=consistency)
-        return {row.name: self._decode(row.row) for row in rows}
+        return {row.name: self._decode(row.name, row.row) for row in rows}
 
     def follow(
         self, prefix: str = "", *, on_change: Callable[[str, R | None], object] | None = None
@@ -157,7 +171,7 @@ class AsyncTypedTable(_BoundTable[C, R, T]):
             UnsupportedVersion: A newer version of the extension wrote the row.
         """
         row = await self._table.get(key, consistency=consistency)
-        return None if row is None else self._decode(row)
+        return None if row is None else self._decode(key, row)
 
     async def to_dict(
         self, prefix: str = "", *, consistency: Consistency = "linearizable"
@@ -174,7 +188,7 @@ class AsyncTypedTable(_BoundTable[C, R, T]):
             UnsupportedVersion: A newer version of the extension wrote one of the rows.
         """
         rows = await self._table.list(prefix, consistency=consistency)
-        return {row.name: self._decode(row.row) for row in rows}
+        return {row.name: self._decode(row.name, row.row) for row in rows}
 
     async def follow(
         self, prefix: str = "", *, on_change: Callable[[str, R | None], object] | None = None

@@ -166,13 +166,13 @@ class ExtensionTable(HidesNames):
             on_change: A function that receives the key and the new value, or None for a deletion,
                 of each later change. It runs on the cache's thread and delays further updates.
         """
-        return self._follow_decoded(bytes, prefix, on_change)
+        return self._follow_decoded(lambda _, row: row, prefix, on_change)
 
     def _follow_decoded(
-        self, decode: Callable[[bytes], T], prefix: str, on_change: OnChange[T] | None
+        self, decode: Callable[[str, bytes], T], prefix: str, on_change: OnChange[T] | None
     ) -> LocalCopy[T]:
         return self._followers.follow(
-            self, lambda row: decode(self._check_version(row.row)), prefix, on_change
+            self, lambda row: decode(row.name, self._check_version(row.row)), prefix, on_change
         )
 
     def __repr__(self) -> str:

@@ -119,15 +119,15 @@ class ExtensionTable(RemoteService):
             NotApplied: The cluster has no leader or no quorum.
             Unreachable: No node responded.
         """
-        return await self._follow_decoded(bytes, prefix, on_change)
+        return await self._follow_decoded(lambda _, row: row, prefix, on_change)
 
     async def _follow_decoded(
-        self, decode: Callable[[bytes], T], prefix: str, on_change: OnChange[T] | None
+        self, decode: Callable[[str, bytes], T], prefix: str, on_change: OnChange[T] | None
     ) -> AsyncLocalCopy[T]:
         return await self._follow(
             self._section,
             self._section,
-            lambda document: decode(parse_value(ExtensionRow, document).row),
+            lambda document: decode(document["name"], parse_value(ExtensionRow, document).row),
             prefix,
             on_change,
         )
