@@ -81,11 +81,15 @@ async def stream_changes(request: web.Request) -> web.StreamResponse:
     """Stream this node's changes until the client disconnects or the service stops."""
     headers = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}  # for nginx
     response = web.StreamResponse(headers=headers)
-    async with await request.app[CLIENT].watch("ext-flags/") as watch:
+    since = request.headers.get("Last-Event-ID")  # `handle_errors` answers Compacted with 410.
+    async with await request.app[CLIENT].watch("ext-flags/", since=since) as watch:
         await response.prepare(request)  # The client misses no change after these headers.
         async for change in watch:
             line = f"event: {change.action}\nid: {change.cursor}\ndata: {change.name}\n\n"
-            await response.write(line.encode())
+            try:
+                await response.write(line.encode())
+            except ConnectionResetError:
+                break
     return response
 
 

@@ -175,14 +175,9 @@ class StateRows:
         self.series_labels: dict[str, dict[str, str]] = {}  # a cache, filled on demand
 
     def register(self, extensions: Iterable[Extension]) -> None:
-        """Register extensions so that their calls can be applied.
-
-        Raises:
-            StateDefect: A newer version of an extension wrote its existing rows.
-        """
+        """Register extensions so that their calls can be applied."""
         for extension in extensions:
-            table = self.tables.setdefault(extension.section, Table(extension.section))
-            check_extension_not_downgraded(extension, table.version if table.count else 0)
+            self.tables.setdefault(extension.section, Table(extension.section))
             self.extensions[extension.name] = extension
 
     def get_row(self, kind: str, key: str, expect: object) -> dict[str, Any] | None:

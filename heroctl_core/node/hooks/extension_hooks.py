@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import queue  # Its classes are looked up at each use, because gevent may replace them later.
 import threading
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 from ...base.callbacks import log_callback_error
 from ...base.threads import create_library_thread, join_threads
 from ...catalogue.records.backup_store import read_restored_revision
-from ...errors import HeroctlError
 from ...interpreter import is_dedicated_process
 from ...raft.datadir.header import RESTORED_INDEX
 from ...raft.interface import Mode
@@ -35,7 +33,6 @@ if TYPE_CHECKING:
 
 _POLL_INTERVAL_S: Final = 0.1  # The hooks do not see a mode that lasts only a moment.
 _IDLE_INTERVAL_S: Final = 2.0  # A stuck engine or `apply` cannot wake the thread.
-_DUMP_TIMEOUT_S: Final = 5.0
 
 log = logging.getLogger("heroctl.extensions")
 
@@ -151,38 +148,6 @@ class ExtensionHooks:
         self._wakeups.put(None)
         self.closing_save.close()
         join_threads([self._thread])
-        if self._extensions:
-            self._write_raft_snapshot_on_close()
-
-    def _write_raft_snapshot_on_close(self) -> None:
-        """Write a Raft snapshot that covers every applied entry.
-
-        Offline commands read a stopped node's data directory without its extensions, so they could
-        not replay extension calls that remain in the log.
-        """
-        runtime = self._runtime
-        deadline_s = time.monotonic() + _DUMP_TIMEOUT_S
-
-        def ensure_raft_snapshot_covers(index: int) -> bool:
-            node = runtime.node
-            if node is None:
-                return True
-            node.begin_dump()  # This does nothing if a dump is running or there is nothing new.
-            return node.log.dump is not None and node.log.dump.index >= index
-
-        def get_applied_index() -> int:
-            return runtime.node.core.applied_index if runtime.node is not None else 0
-
-        try:
-            applied = runtime.call(get_applied_index).result(_DUMP_TIMEOUT_S)
-            while not runtime.call(lambda: ensure_raft_snapshot_covers(applied)).result(
-                _DUMP_TIMEOUT_S
-            ):
-                if time.monotonic() > deadline_s:
-                    return
-                time.sleep(0.005)
-        except (HeroctlError, TimeoutError):
-            return  # The engine has stopped or cannot write a dump. The log still has every entry.
 
     def call_due_hooks(self) -> None:
         """Call the hooks for any restore or mode change since the previous call."""

@@ -15,10 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import Client, generate_key_file
+from heroctl_core import Client, ControlPlane, generate_key_file
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.raft.snapshots import write_raft_snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -31,7 +32,7 @@ class Members:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
+        peers = self.peers = [f"127.0.0.1:{port}" for port in find_free_ports(3)]
         source = (ROOT / "examples/equal_files/app.py").read_text()
         program, count = re.subn(r"(?m)^PEERS = .*", f"PEERS = {peers}", source)
         assert count == 1
@@ -52,6 +53,17 @@ class Members:
     def stop(self, number: int, signal_number: signal.Signals) -> None:
         self.processes[number].send_signal(signal_number)
         assert self.processes[number].wait(DEADLINE_S) == -signal_number, self.read_log(number)
+
+    def compact_log(self, number: int) -> None:
+        """Let a stopped member catch up and write a Raft snapshot, without updating its file."""
+        with ControlPlane.open(
+            data_dir=self.directory / f"data/node-{number}",
+            key_file=self.directory / "prices.key",
+            listen=self.peers[number - 1],
+            peers=self.peers,
+        ) as plane:
+            wait(plane.settings.list)
+            write_raft_snapshot(plane)
 
     def read_log(self, number: int) -> str:
         return (self.directory / f"{number}.log").read_text()
@@ -102,13 +114,19 @@ def test_restarted_member_resumes_or_lists_again(members: Members, cp: Client) -
     members.wait_for_prices(tea="4", milk="1")
     assert "listing again" not in members.read_log(3)
 
-    # A closing member compacts its log, which by then is ahead of the file's cursor.
-    wait(lambda: cp.settings.put("other", 1))
+    wait(lambda: cp.settings.put("other", 1))  # The log is now ahead of the file's cursor.
     with Client(f"unix:{members.directory}/data/node-3/heroctl.sock") as member:
         wait(lambda: member.settings.get("other"))  # A follower learns of a commit later.
     members.stop(3, signal.SIGTERM)
+    wait(lambda: cp.settings.put("prices/milk", 2))
+    members.start(3)
+    members.wait_for_prices(tea="4", milk="2")
+    assert "listing again" not in members.read_log(3)
+
+    members.stop(3, signal.SIGTERM)
     wait(lambda: cp.settings.put("prices/tea", 5))
     cp.settings.delete("prices/milk")
+    members.compact_log(3)
     members.start(3)
     members.wait_for_prices(tea="5")
     assert "listing again after Compacted" in members.read_log(3)

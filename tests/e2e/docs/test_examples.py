@@ -131,6 +131,12 @@ def test_feature_flags_replicate_and_restore_from_snapshot(tmp_path: Path) -> No
         with urlopen(f"{three}/changes", timeout=DEADLINE_S) as changes:
             assert send_request("DELETE", f"{one}/flags/dark-mode")[0] == 200
             assert changes.readline() == b"event: delete\n"
+            cursor = changes.readline().decode().split()[1]
+            assert send_request("PUT", f"{one}/flags/missed", "10")[0] == 200
+            resuming = Request(f"{three}/changes", headers={"Last-Event-ID": cursor})
+            with urlopen(resuming, timeout=DEADLINE_S) as resumed:
+                assert resumed.readline() == b"event: put\n"
+            assert send_request("DELETE", f"{one}/flags/missed")[0] == 200
             assert send_request("GET", f"{two}/flags") == (200, {})
             services.close()  # This must work while a client is still watching.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from threading import Event
 
@@ -11,12 +12,13 @@ import pytest
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
-from heroctl_core.errors import NotApplied, RecoveryError, StateDefect
+from heroctl_core.errors import Compacted, NotApplied, RecoveryError, StateDefect
 from heroctl_core.node.restores import offline
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.extensions import CallStamp, Extension
 from heroctl_core.state.table_view import TableView
 from tests.harness.polling import wait
+from tests.harness.raft.snapshots import write_raft_snapshot
 from tests.harness.sites.three_nodes import DEADLINE_S, ThreeNodes
 
 
@@ -137,6 +139,66 @@ def test_older_extension_version_refuses_newer_rows(tmp_path: Path) -> None:
         assert plane.extensions["flags"].get("dark") == b"on"
     with pytest.raises(StateDefect, match=arguments):
         ControlPlane.open(data_dir=running, key_file=key_file, extensions=[FLAGS])
+
+
+def test_older_extension_version_opens_once_the_newer_rows_are_gone(tmp_path: Path) -> None:
+    """The Raft snapshot still has the newer rows, and only the log has the restore."""
+    archive = tmp_path / "first.tar.gz"
+    key_file = tmp_path / "backup.key"
+    generate_key_file(key_file)
+    open_node = partial(ControlPlane.open, data_dir=tmp_path / "state", key_file=key_file)
+    with open_node(extensions=[FLAGS]) as plane:
+        plane.extensions["flags"].call(b"dark=on")
+        plane.snapshot.save(archive)
+    with open_node(extensions=[replace(FLAGS, version=2)]) as plane:
+        plane.extensions["flags"].call(b"dark=off")
+        write_raft_snapshot(plane)
+        options = RestoreOptions(confirm_cluster=plane.status().raft.cluster_id)
+        plane.lifecycle.restore_online(archive, options, OPERATOR)
+    with open_node(extensions=[FLAGS]) as plane:
+        assert plane.extensions["flags"].get("dark") == b"on"
+
+
+def test_cursor_survives_a_restart_until_a_raft_snapshot_covers_it(tmp_path: Path) -> None:
+    with ControlPlane.open(data_dir=tmp_path, extensions=[FLAGS]) as plane:
+        with plane.watch("ext-flags/") as watch:
+            cursor = watch.cursor
+        plane.extensions["flags"].call(b"dark=on")
+    with ControlPlane.open(data_dir=tmp_path, extensions=[FLAGS]) as plane:
+        with plane.watch("ext-flags/", since=cursor) as watch:
+            assert next(iter(watch)).name == "dark"
+        write_raft_snapshot(plane)
+    with (
+        ControlPlane.open(data_dir=tmp_path, extensions=[FLAGS]) as plane,
+        pytest.raises(Compacted),
+    ):
+        plane.watch("ext-flags/", since=cursor)
+
+
+def test_offline_save_has_every_kind_of_call_in_the_log(tmp_path: Path) -> None:
+    """The log has only the effects of calls, even of those that the leader runs."""
+    large = Extension("large", lambda *_: dict.fromkeys("abc", bytes(100_000)))
+    key_file = tmp_path / "backup.key"
+    archive = tmp_path / "stopped.tar.gz"
+    generate_key_file(key_file)
+    with ControlPlane.open(
+        data_dir=tmp_path / "old", key_file=key_file, extensions=[FLAGS, large]
+    ) as plane:
+        plane.extensions["flags"].call(b"dark=on")
+        plane.extensions["flags"].call(b"beta=revision")
+        plane.extensions["large"].call(b"")
+        rows = {name: plane.extensions[name].list() for name in ("flags", "large")}
+    assert not list(tmp_path.glob("old/generations/*/dumps/*"))
+
+    keys = [load_key_file(key_file)]
+    assert offline.save(offline.LocalSettings(tmp_path / "old", keys), archive).unapplied is None
+    local = offline.LocalSettings(tmp_path / "new", keys)
+    with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
+        opened.execute()
+    with ControlPlane.open(
+        data_dir=tmp_path / "new", key_file=key_file, extensions=[FLAGS, large]
+    ) as plane:
+        assert {name: plane.extensions[name].list() for name in rows} == rows
 
 
 def test_mode_hook_reports_changes_despite_failing_hook(tmp_path: Path) -> None:

@@ -132,8 +132,9 @@ def test_rows_of_a_newer_extension_version_are_not_loaded() -> None:
     assert older.rows() == {"b": b"1"}
     plain_machine = StateMachine()
     load(plain_machine, view)
+    plain_machine.register(older.machine.extensions)
     with pytest.raises(StateDefect, match=message):
-        plain_machine.register(older.machine.extensions)
+        plain_machine.check_extension_versions()
     newer.call(version=1)
     load(older.machine, newer.machine.view())
     assert older.rows() == {}
