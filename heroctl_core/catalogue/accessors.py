@@ -32,6 +32,7 @@ class CatalogueParts(HidesNames, ResourceServices):
         self._refusals = catalogue.refusals
         for kind in KINDS.values():
             setattr(self, kind.path[0], getattr(catalogue, kind.path[0]))
+        self._get_rows = catalogue.get_rows
         self._leases = catalogue.leases
         self.members = catalogue.members
         self.backups = catalogue.backups

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import cache, partial
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final
 
 from ..base.clock import rfc3339
+from ..base.redaction import HIDDEN
 from ..base.service import Service
 from ..errors import Damaged, UsageError
-from ..state.audit import Audit, Record, describe_action
+from ..state.audit import DELETE_ROW, PUT_ROW, Audit, Record, describe_action
+from ..state.extensions import PREFIX
 from .access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
 from .audit_names import RecordDescriber, get_actor_name
 from .reads import Consistency, StateReader, check_limit, check_type, document_read
@@ -33,7 +36,9 @@ class AuditRecord:
         time_ms: The time of the operation in Unix milliseconds.
         actor: The name of the token, or the local user on the node's machine.
         source: The caller's address, or `local:<uid>`.
-        what: The operation, such as `put job web`. A transaction has several.
+        what: The operation, such as `put job web`. A transaction has several. A call is followed by
+            the rows that it changed, such as `delete ext-tenants acme`. Their keys are hidden from
+            a reader who may not list the extension.
         result: `applied`, or the reason why the operation was rejected.
         revision: The revision that the operation created or, if it was rejected, the revision of
             the state at that time.
@@ -115,6 +120,9 @@ class AuditLog(Service):
         newest = audit.security.iter_newest_first() if rights else audit.iter_newest_first()
         if after is not None:
             newest = takewhile(lambda record: record[0] > after, newest)
+        if not actor.operator:
+            may_see = cache(partial(actor.may_see, "extension"))
+            newest = (_hide_keys(record, may_see) for record in newest)
         describer = RecordDescriber(audit)
         if contains:
             newest = (
@@ -155,6 +163,8 @@ class AuditLog(Service):
     def chain(self, *, consistency: Consistency = "linearizable", actor: Actor = OPERATOR) -> bytes:
         """Export the audit log as the hash chain that `heroctl audit verify` checks.
 
+        The caller must also be allowed to list each extension whose rows the records name.
+
         Args:
             consistency: "linearizable", or "stale" to read the node's local state.
             actor: The caller whose permissions are checked.
@@ -162,7 +172,13 @@ class AuditLog(Service):
         Returns:
             All records, encoded, each linked to the previous one.
         """
-        return self._read_audit_log_if_permitted(consistency, actor).to_bytes()
+        audit = self._read_audit_log_if_permitted(consistency, actor)
+        if not actor.operator and (names := _list_hidden_extensions(audit, actor)):
+            raise actor.build_denial(
+                f"export the audit log: it names rows, so that needs list on extension "
+                f"{', '.join(names)}"
+            )
+        return audit.to_bytes()
 
     def _read_audit_log_if_permitted(self, consistency: Consistency, actor: Actor) -> Audit:
         check_permission(actor, "read", "operator", "audit")
@@ -195,6 +211,31 @@ def verify_chain(chain: bytes, head: bytes = b"") -> int:
             hint="use a newer archive",
         )
     return audit.number
+
+
+def _hide_keys(record: Record, may_see: Callable[[str], bool]) -> Record:
+    """Hide the keys of rows that a reader may not list, because a key can be a session id."""
+    if isinstance(record[6], str):
+        return record
+    operations = []
+    for kind, name in record[6]:
+        table = name.partition("/")[0]
+        is_hidden = kind in (PUT_ROW, DELETE_ROW) and not may_see(table.removeprefix(PREFIX))
+        operations.append((kind, f"{table}/{HIDDEN}" if is_hidden else name))
+    return (*record[:6], operations, *record[7:])
+
+
+def _list_hidden_extensions(audit: Audit, actor: Actor) -> list[str]:
+    """Return the extensions whose keys the log holds, and which the actor may not list."""
+    subjects = (record[6] for record in audit.writes.iter_newest_first())
+    names = {
+        name.partition("/")[0].removeprefix(PREFIX)
+        for subject in subjects
+        if not isinstance(subject, str)
+        for kind, name in subject
+        if kind in (PUT_ROW, DELETE_ROW)
+    }
+    return sorted(name for name in names if not actor.may_see("extension", name))
 
 
 def _build_audit_record(record: Record, describer: RecordDescriber) -> AuditRecord:

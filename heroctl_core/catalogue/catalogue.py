@@ -16,7 +16,6 @@ from ..locks.lock import Lock, require_fencing_token
 from ..raft.interface import WRITE_TIMEOUT_S, Replicator
 from ..state.commands import (
     AppendMetrics,
-    CallExtension,
     Command,
     CommitEffects,
     StageChanges,
@@ -32,11 +31,12 @@ from .audit import AuditLog
 from .coordination.lock_shares import LockShares
 from .coordination.locks import Leases, Locks
 from .coordination.tasks import Tasks
-from .extensions.call_queue import CallQueue
+from .extensions.call_queue import CallQueue, has_call
+from .extensions.stored_rows import StoredRows
 from .extensions.tables import ExtensionTable
 from .members import Members
 from .metrics import Metrics, SeriesShares
-from .payloads import build_transaction
+from .payloads import ONLY_APPLY_WRITES, build_transaction
 from .reads import Consistency, StateReader, document_read
 from .records.backup_actions import BackupCommands, refuse_backup_commands
 from .records.backup_store import Backups
@@ -92,6 +92,7 @@ class Catalogue(ResourceServices):
         open_backup_commands: Callable[[Actor], BackupCommands] = refuse_backup_commands,
         derive_key: Callable[[str], bytes] = str.encode,
     ) -> None:
+        self._replicator = replicator
         fingerprint = partial(compute_fingerprint, derive_key=derive_key, get_keyring=seals)
         self.writer = CommandWriter(replicator, entropy, deadline_s, fingerprint)
         self.reader = StateReader(replicator, deadline_s)
@@ -122,7 +123,7 @@ class Catalogue(ResourceServices):
         extensions = tuple(extensions)
         self.calls = CallQueue(extensions, replicator, self.writer, self.reader)
         self.extensions: Mapping[str, ExtensionTable] = {
-            extension.name: ExtensionTable(extension, replicator, self.writer, self.reader)
+            extension.name: ExtensionTable(extension, replicator, self.reader)
             for extension in extensions
         }
         for table in self.extensions.values():
@@ -152,7 +153,8 @@ class Catalogue(ResourceServices):
         Args:
             parts: The results of `put_command`, `delete_command` and `expectation` for jobs,
                 secrets, settings, ingress routes and nodes. Each row may appear once. The limits
-                are 500 parts and 256 KiB in total.
+                are 500 parts and 256 KiB in total. One part may be an extension's `call_command`.
+                Its changes count toward the size, and its result is not returned.
             under: The result of `lock` or `locks.hold`. Nothing is written if it is no longer held.
                 After `lock break` without `--now`, a hold lasts until its TTL expires.
             request_id: An idempotency key. Reuse it when you retry the write.
@@ -174,7 +176,13 @@ class Catalogue(ResourceServices):
             raise invalid_input(
                 f"a transaction consists of commands and expectations: {error}"
             ) from error
+        if has_call(command):
+            return Written(self.calls.write(command, actor, request_id).revision)
         return self.writer.write(command, actor, request_id)
+
+    def get_rows(self, name: str) -> StoredRows:
+        """Return the rows of an extension, whether or not this node has its code."""
+        return self.extensions.get(name) or StoredRows(name, self._replicator, self.reader)
 
     @document_read
     def view(self, *, consistency: Consistency = "linearizable") -> View:
@@ -216,7 +224,7 @@ class Catalogue(ResourceServices):
         """Submit a command without waiting, and return a future for its outcome."""
         check_actor_type(actor)
         if isinstance(command, CommitEffects | StageChanges):
-            raise invalid_input("only the `apply` function of an extension can change its rows")
+            raise invalid_input(ONLY_APPLY_WRITES)
         if actor._credential is not None:
             try:
                 actor = self.writer.confirm_actor(actor)
@@ -224,7 +232,7 @@ class Catalogue(ResourceServices):
                 refused: Future[Outcome] = Future()
                 refused.set_exception(error)
                 return refused
-        if isinstance(command, CallExtension):
+        if has_call(command):
             return self.calls.submit(command, actor, request_id)
         if not actor.operator and isinstance(command, ACL_COMMANDS):
             self.reader.wait_for_barrier(

@@ -28,6 +28,7 @@ from .records.declarations import (
     RUNS,
 )
 
+ONLY_APPLY_WRITES: Final = "only the `apply` function of an extension can change its rows"
 # By the first segment of a record's name.
 _BACKUP_PARSERS: Final[dict[str, Callable[[Mapping[str, Any]], object]]] = {
     family.prefix.removesuffix("/"): family.parse
@@ -49,6 +50,8 @@ def validate_payloads(kind: int, body: list[Any], checked_document: bytes | None
         _check_document_is_canonical_json(kind, body, checked_document)
     elif kind == c.Transaction.kind:
         for operation_kind, operation_body in body[0]:
+            if operation_kind == c.CommitEffects.kind:
+                raise CommandRejected("invalid", ONLY_APPLY_WRITES)
             validate_payloads(operation_kind, operation_body, checked_document)
 
 

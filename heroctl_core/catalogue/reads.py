@@ -178,9 +178,10 @@ class StateReader:
         before that key.
         """
         values: list[T] = []
-        for key, row in iter_cancellable(
-            self.view(consistency).by_name(kind, prefix, after, before)
-        ):
+        view = self.view(consistency)
+        if kind not in view.tables:  # This node has neither the extension nor any of its rows.
+            return values
+        for key, row in iter_cancellable(view.by_name(kind, prefix, after, before)):
             value = convert(key, row)
             if value is not None:
                 values.append(value)

@@ -15,6 +15,7 @@ from ..base.formatting import describe_type
 from ..base.quoting import quote
 from ..errors import CommandRejected
 from ..kinds import KINDS
+from ..state.outcome import StoredResult
 from ..tasks.records import parse_task_run
 from ..values.permissions import Policy, Role, Token, parse_stored_rules
 from ..values.rows import (
@@ -37,9 +38,9 @@ class Part:
     """One operation of a client transaction. Pass it to `transaction` or `submit`.
 
     Attributes:
-        action: "put", "delete" or "expect".
+        action: "put", "delete", "expect" or "call".
         kind: The resource type, such as "job".
-        name: The name of the resource.
+        name: The name of the resource, which is empty for a call.
         document: The fields to write, which may include a secret.
         expect: The revision that the resource must have, or None for any.
     """
@@ -78,6 +79,8 @@ def serialize_part(part: object) -> dict[str, Any]:
     if not isinstance(part, Part):
         message = f"a transaction consists of commands and expectations, not {describe_type(part)}"
         raise CommandRejected("invalid", message)
+    if part.action == "call":
+        return {"action": part.action, "kind": part.kind, **part.document}
     document = {"action": part.action, "kind": part.kind, "name": part.name, **part.document}
     return document if part.expect is None else {**document, "expect": part.expect}
 
@@ -89,9 +92,19 @@ def build_part_call(part: object, request_id: bytes | str | None) -> ClientReque
     if part.action == "expect":
         message = "a revision precondition is only valid as a part of a transaction"
         raise CommandRejected("invalid", message)
+    if part.action == "call":
+        path = build_path("extensions", part.kind.removeprefix("ext-"))
+        return build_call("POST", path, body=part.document, request_id=request_id)
     method, body = ("DELETE", None) if part.action == "delete" else ("PUT", part.document)
     path = build_path(*KINDS[part.kind].path, part.name)
     return build_call(method, path, body=body, expect=part.expect, request_id=request_id)
+
+
+def parse_call_result(response: Document) -> StoredResult:
+    """Return the result in a write's response: None if it has none, or False if that is gone."""
+    if "result" in response:
+        return base64.b64decode(response["result"])
+    return False if "is_result_evicted" in response else None
 
 
 def to_plain_json(field: str, value: object) -> Any:

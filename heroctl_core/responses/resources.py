@@ -150,6 +150,25 @@ class ExtensionRowJson(TypedDict):
     row: Base64
 
 
+class RowMetaJson(TypedDict):
+    digest: str  # It takes the place of a revision.
+
+
+@component
+class RowDocumentJson(ExtensionRowJson):
+    meta: RowMetaJson
+
+
+@component
+class ExtensionJson(TypedDict):
+    """`members` have the extension's code. `version` wrote its rows, and is 0 if it has none."""
+
+    name: Name
+    rows: int
+    version: int
+    members: list[str]
+
+
 @component
 class CallResultJson(TypedDict):
     """`result` is absent if the call had none, or if `is_result_evicted` says that it is gone."""

@@ -1,6 +1,6 @@
 """Routes for the extension tables that an embedding service registers.
 
-Binary values are base64-encoded in JSON. catalogue/extensions/tables.py checks the permissions.
+Binary values are base64-encoded in JSON. catalogue/extensions/ checks the permissions.
 """
 
 from __future__ import annotations
@@ -10,20 +10,49 @@ from typing import Final
 
 from ..base.text import from_base64
 from ..catalogue.access_control.authorization import Actor
+from ..catalogue.extensions.stored_rows import StoredRows
 from ..catalogue.extensions.tables import ExtensionTable
+from ..catalogue.reads import check_list_permission
 from ..catalogue.values import invalid_input
 from ..errors import CommandRejected, NotApplied, UsageError
-from ..responses.common import Base64, PageJson
-from ..responses.resources import CallResultJson, ExtensionRowJson
+from ..responses.common import Base64, ItemsJson, PageJson
+from ..responses.resources import CallResultJson, ExtensionJson, ExtensionRowJson
+from ..state.extensions import PREFIX, is_application_table
 from ..values.rows import ExtensionRow
 from .declaration import operation
 from .node_interface import ApiNode
 from .pages import PAGE_QUERY, ListSource, build_list_reply, encode_page
-from .query import CONSISTENCY, Query
+from .query import CONSISTENCY, Consistency, Query
 from .route import Retry
 from .wire import ApiCall, ApiReply
 
 _KEY: Final = Query("the key of a single row to return")
+
+
+@operation("GET /v1/extensions", permission="list on extension")
+def list_extensions(
+    node: ApiNode, actor: Actor, consistency: Consistency
+) -> ItemsJson[ExtensionJson]:
+    """List the extensions that have rows, or that a member has registered."""
+    check_list_permission(actor, "extension")
+    tables = {
+        kind.removeprefix(PREFIX): table
+        for kind, table in node._state_reader.view(consistency).tables.items()
+        if is_application_table(kind) and table.count
+    }
+    registered = sorted(node.status().raft._extensions)
+    return {
+        "items": [
+            {
+                "name": name,
+                "rows": tables[name].count if name in tables else 0,
+                "version": tables[name].version if name in tables else 0,
+                "members": [member for extension, member in registered if extension == name],
+            }
+            for name in sorted({*tables, *dict(registered)})
+            if actor.may_see("extension", name)
+        ]
+    }
 
 
 @operation(
@@ -35,7 +64,7 @@ _KEY: Final = Query("the key of a single row to return")
 )
 def list_extension_rows(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> ApiReply:
     """List one page of an extension table's rows by key, or only the row with `key`."""
-    table = _get_permitted_table(node, actor, name, "list", "read")
+    table = _get_readable_rows(node, actor, name, call.consistency)
     query = call.query
     if "key" in query:
         if query.keys() & {"prefix", "limit", "after"}:
@@ -65,11 +94,8 @@ def call_extension(
     node: ApiNode, actor: Actor, name: str, call: ApiCall, *, payload: Base64
 ) -> ApiReply:
     """Pass a payload to the extension, replicate its changes and return its result."""
-    try:
-        data = from_base64(payload)
-    except ValueError as error:
-        raise invalid_input("call: payload is not base64") from error
-    table = _get_permitted_table(node, actor, name, "write")
+    data = decode_bytes("call: payload", payload)
+    table = get_callable_table(node, actor, name)
     called = table.call(data, request_id=call.request_id, actor=actor)
     document: CallResultJson = {"revision": called.revision}
     if called._is_evicted:
@@ -79,21 +105,49 @@ def call_extension(
     return ApiReply(document, revision=called.revision)
 
 
-def _get_permitted_table(node: ApiNode, actor: Actor, name: str, *actions: str) -> ExtensionTable:
-    """Return the table named in the path if the actor may perform one of `actions` on it.
+def decode_bytes(field: str, text: str) -> bytes:
+    """Decode a field in base64, or raise Invalid."""
+    try:
+        return from_base64(text)
+    except ValueError as error:
+        raise invalid_input(f"{field} is not base64") from error
+
+
+def get_callable_table(node: ApiNode, actor: Actor, name: str) -> ExtensionTable:
+    """Return the table of an extension that the actor may call, and that this node can run.
 
     Permissions are checked first, so that other callers cannot learn which tables exist. If
     only other members have the extension, NotApplied makes a client try another node.
     """
-    if not any(actor.may(action, "extension", name) for action in actions):
-        raise actor.build_denial(f"{actions[0]} extension {name}")
+    actor.check("write", "extension", name)
     if name in node.extensions:
         return node.extensions[name]
     message = f"this node has no extension {name}"
-    if members := [m for extension, m in node.status().raft._extensions if extension == name]:
-        raise NotApplied(message, hint=f"send the request to node {' or '.join(sorted(members))}")
+    if members := _list_members_with_code(node, name):
+        raise NotApplied(message, hint=f"send the request to node {' or '.join(members)}")
     raise CommandRejected(
         "not_found",
         message,
         hint="send the request to a node embedded in the service that registers the extension",
     )
+
+
+def _get_readable_rows(
+    node: ApiNode, actor: Actor, name: str, consistency: Consistency
+) -> StoredRows:
+    """Return the rows of an extension. A mistyped name must not look like an empty table."""
+    if not any(actor.may(action, "extension", name) for action in ("list", "read")):
+        raise actor.build_denial(f"list extension {name}")
+    if name not in node.extensions and not _list_members_with_code(node, name):
+        node._state_reader.wait_for_barrier(consistency)
+        if not (is_application_table(PREFIX + name) and node._state_reader.count(PREFIX + name)):
+            raise CommandRejected(
+                "not_found",
+                f"extension {name} has no rows, and no member has registered it",
+                hint="list the extensions: heroctl extension list",
+            )
+    return node._get_rows(name)
+
+
+def _list_members_with_code(node: ApiNode, name: str) -> list[str]:
+    return sorted(m for extension, m in node.status().raft._extensions if extension == name)

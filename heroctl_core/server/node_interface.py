@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
@@ -18,6 +18,7 @@ from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.audit import AuditLog
 from ..catalogue.coordination.locks import Leases, Locks
 from ..catalogue.coordination.tasks import Tasks
+from ..catalogue.extensions.stored_rows import StoredRows
 from ..catalogue.extensions.tables import ExtensionTable
 from ..catalogue.members import Members
 from ..catalogue.metrics import Metrics
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from ..recovery.selftest.restore_tests import RestoreTests  # This loads croniter.
     from ..recovery.source.repository import BackupRepository
     from ..values.backups import Snapshot
+    from ..values.rows import Written
 
 
 class DoctorInterface(Protocol):
@@ -257,6 +259,8 @@ class ApiNode(Protocol):
     @property
     def _state_reader(self) -> StateReader: ...
     @property
+    def _get_rows(self) -> Callable[[str], StoredRows]: ...
+    @property
     def _refusals(self) -> RefusalCounter: ...
 
     @property
@@ -270,6 +274,8 @@ class ApiNode(Protocol):
     def view(self, *, consistency: Consistency = ...) -> View:
         """Return a consistent view of all rows at one revision."""
 
+    @property
+    def transaction(self) -> Callable[..., Written]: ...
     def submit(
         self, command: Command, actor: Actor = OPERATOR, request_id: bytes | str | None = None
     ) -> Future[Outcome]:

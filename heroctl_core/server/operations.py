@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import cache
+from itertools import chain
 from operator import itemgetter
 from typing import Annotated, Any, Final, NamedTuple, TypeVar, cast
 
@@ -22,6 +23,7 @@ from ..base.redaction import is_plain_word
 from ..catalogue.access_control.authorization import Actor
 from ..catalogue.accessors import CatalogueParts
 from ..catalogue.catalogue import Catalogue
+from ..catalogue.extensions.call_queue import has_call
 from ..catalogue.payloads import build_transaction
 from ..catalogue.resources.base import Resource
 from ..catalogue.values import invalid_input
@@ -31,11 +33,12 @@ from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
 from ..kinds import DOCUMENT_KINDS, TRANSACTIONAL_KINDS
 from ..raft.interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
 from ..responses.common import ProblemJson, RefusalJson
-from ..responses.resources import CheckJson, ReadJson
+from ..responses.resources import CheckJson, ReadJson, RowDocumentJson
 from ..state.commands import Command, Expectation
+from ..state.extensions import is_application_table
 from ..state.machine import Row, StateMachine, View
 from ..state.outcome import Outcome, Stamp
-from . import documents, pages, series, wire
+from . import documents, pages, row_operations, series, wire
 from .declaration import operation
 from .node_interface import ApiNode
 from .query import Consistency
@@ -74,10 +77,10 @@ _CHECKS: Final = [_build_operation_schema(k, "Check", "put", "delete") for k in 
 _READ: Final = closed(
     {"action": choice("get"), "kind": choice(*DOCUMENTS), "name": NAME}, title="Named"
 )
-_Document = Annotated[Json, any_of(*DOCUMENTS.values())]
-_Writes = list[Annotated[Json, any_of(*_WRITES)]]
-_Checks = list[Annotated[Json, any_of(*_CHECKS)]]
-_Reads = list[Annotated[Json, _READ]]
+_Document = Annotated[Json, any_of(*DOCUMENTS.values(), RowDocumentJson)]
+_Writes = list[Annotated[Json, any_of(*_WRITES, row_operations.CALL, row_operations.PUT)]]
+_Checks = list[Annotated[Json, any_of(*_CHECKS, row_operations.PUT)]]
+_Reads = list[Annotated[Json, any_of(_READ, row_operations.GET)]]
 
 
 @cache
@@ -99,6 +102,11 @@ class BatchOperation(NamedTuple):
         """The name of the row that the operation refers to."""
         return self.call.names["name"]
 
+    @property
+    def is_row(self) -> bool:
+        """Whether the kind is that of an extension's rows."""
+        return is_application_table(self.kind)
+
     def check_field_types(self) -> None:
         """Raise CommandRejected if a field's type does not match the schema of its kind."""
         _build_validators_by_kind()[self.kind].check(
@@ -109,7 +117,10 @@ class BatchOperation(NamedTuple):
 def parse_operations(
     entries: list[Json], request_kind: str, actions: str, kinds: Iterable[str], limit: int
 ) -> Iterator[BatchOperation]:
-    """Yield the operations of a body: at most `limit`, each with one of these actions and kinds."""
+    """Yield the operations of a body: at most `limit`, each with one of these actions and kinds.
+
+    The kind of an extension's rows is always allowed.
+    """
     if len(entries) > limit:
         raise CommandRejected(
             "too_large", f"the {request_kind} has {len(entries)} operations, the limit is {limit}"
@@ -117,8 +128,12 @@ def parse_operations(
     for number, entry in enumerate(entries, 1):
         label = f"operation {number}"
         action = _require_choice(entry, label, "action", actions.split())
-        kind = _require_choice(entry, label, "kind", kinds)
-        key = "series" if kind == "metrics" else "name"
+        kind = entry.get("kind")
+        if type(kind) is not str or not is_application_table(kind):
+            kind = _require_choice(entry, label, "kind", kinds, hint=", ext-NAME")
+            if action == "call":
+                raise invalid_input(f"{label}: only the kind ext-NAME supports the action call")
+        key = "series" if kind == "metrics" else "payload" if action == "call" else "name"
         names = {"name": documents.require_field(entry, label, key)}
         body = entry.copy()
         del body["action"]
@@ -127,7 +142,7 @@ def parse_operations(
 
 
 def _require_choice(
-    operation: dict[str, Any], label: str, field: str, allowed: Iterable[str]
+    operation: dict[str, Any], label: str, field: str, allowed: Iterable[str], hint: str = ""
 ) -> str:
     word = documents.require_field(operation, label, field)
     if not isinstance(word, str) or word not in allowed:
@@ -135,7 +150,7 @@ def _require_choice(
         quoted = (
             repr(word) if isinstance(word, str) and is_plain_word(word) else describe_type(word)
         )
-        raise invalid_input(f"{label}: {field} is {quoted}; allowed: {choices}")
+        raise invalid_input(f"{label}: {field} is {quoted}; allowed: {choices}{hint}")
     return word
 
 
@@ -148,16 +163,24 @@ _INDEPENDENT_TABLES: Final = [
 
 @operation(
     "POST /v1/transaction",
-    permission="that of each operation; `read` for a revision check, `write` for a lock check",
+    permission="that of each operation; `read` for a revision check, `write` for a lock check, "
+    "and `restore` on snapshot to put a row",
     retry=Retry.WITH_KEY,
     body="transaction",
 )
-def transact(node: ApiNode, actor: Actor, *, operations: _Writes) -> Command:
+def transact(
+    node: ApiNode, actor: Actor, request_id: bytes | None, *, operations: _Writes
+) -> Command | ApiReply:
     """Apply all operations atomically, with a single revision."""
     kinds = (*_TRANSACTION_KINDS, "lock")
     limit = limits.TRANSACTION_OPERATIONS
-    items = parse_operations(operations, "transaction", "put delete expect", kinds, limit)
-    return build_transaction(_build_part_with_numbered_errors(node, actor, item) for item in items)
+    items = parse_operations(operations, "transaction", "put delete expect call", kinds, limit)
+    parts = [_build_part_with_numbered_errors(node, actor, item) for item in items]
+    if not any(map(has_call, parts)):
+        return build_transaction(parts)
+    # A thread's later writes wait behind its calls, so the shared event loop must not submit one.
+    written = node.transaction(parts, request_id=request_id, actor=actor)
+    return ApiReply(written.to_json(), revision=written.revision)
 
 
 def _build_part_with_numbered_errors(
@@ -174,6 +197,8 @@ def _build_part_with_numbered_errors(
 def _build_transaction_part(
     node: ApiNode, actor: Actor, item: BatchOperation
 ) -> Command | Expectation:
+    if item.is_row:
+        return row_operations.build_part(node, actor, item.action, item.kind, item.call)
     item.check_field_types()
     call = item.call
     service = get_service(node, item.kind)
@@ -217,19 +242,28 @@ def read_documents(
             next_number = item.number
             break
         try:
-            service = get_service(node, item.kind)
-            resource = service.get(item.name, consistency=consistency, actor=actor)
+            document = _read_document(node, actor, item, consistency)
         # ArchiveError means that a secret cannot be decrypted.
         except (CommandRejected, ArchiveError) as error:
             if error.reason != "not_found":
                 refused.append({"operation": item.number, **_build_rejection_document(error, call)})
                 continue
         else:
-            encoded.append(documents.encode_document(documents.serialize_resource(resource)))
+            encoded.append(documents.encode_document(document))
             remaining_bytes -= len(encoded[-1])
         consistency = "stale"  # The first read has already confirmed that this node is up to date.
     parts = b",".join(encoded), wire.encode(refused), wire.encode(next_number)
     return ApiReply(b'{"items":[%b],"refused":%b,"next":%b}' % parts)
+
+
+def _read_document(
+    node: ApiNode, actor: Actor, item: BatchOperation, consistency: Consistency
+) -> dict[str, Any]:
+    if item.is_row:
+        return row_operations.read_row(node, actor, item.kind, item.name, consistency)
+    service = get_service(node, item.kind)
+    resource = service.get(item.name, consistency=consistency, actor=actor)
+    return documents.serialize_resource(resource)
 
 
 def _build_rejection_document(error: HeroctlError, call: ApiCall) -> ProblemJson:
@@ -266,15 +300,21 @@ def check_operations(
         return {"items": []}
     view = node.view()
     # Denied operations are rejected without reading any rows.
-    allowed = [item for item in items if _is_operation_permitted(actor, item)]
-    dry_run = create_dry_run_catalogue(
-        view, _select_affected_rows(view, allowed), node.acl._time_ms()
-    )
+    allowed = [item for item in items if not item.is_row and _is_operation_permitted(actor, item)]
+    restored = [(item.kind, item.name) for item in items if item.is_row]
+    rows = chain(_select_affected_rows(view, allowed), row_operations.select_rows(view, restored))
+    dry_run = create_dry_run_catalogue(view, rows, node.acl._time_ms())
+    get_status = cache(lambda: node.status().raft)
     refused = {}
     # Ingress deletions come first, because another route may replace them in the same transaction.
     for item in sorted(items, key=lambda each: (each.action, each.kind) != ("delete", "ingress")):
         try:
-            _apply_operation_in_dry_run(dry_run, actor, item)
+            if item.is_row:
+                part = row_operations.build_part(node, actor, item.action, item.kind, item.call)
+                dry_run.writer.write(part, actor)
+                row_operations.require_upgraded_members(get_status())
+            else:
+                _apply_operation_in_dry_run(dry_run, actor, item)
         except HeroctlError as error:
             refused[item.number] = _build_rejection_document(error, call)
     return {"items": [{"operation": number, **refused[number]} for number in sorted(refused)]}
@@ -340,7 +380,9 @@ def create_dry_run_catalogue(view: View, rows: Iterable[Row], time_ms: int) -> C
     decrypt the cluster's secrets.
     """
     machine = StateMachine()
-    machine.load(rows, revision=view.revision, epoch=view.epoch, time_ms=view.time_ms)
+    machine.load(
+        rows, revision=view.revision, epoch=view.epoch, time_ms=view.time_ms, versions=view.versions
+    )
     keyring = Keyring.create()
     catalogue = Catalogue(_DryRunReplicator(machine, time_ms), lambda: keyring)
     catalogue.writer.is_dry_run = True

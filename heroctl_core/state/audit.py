@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from heapq import merge
@@ -28,11 +28,16 @@ from . import lock_commands as locks
 from .command_kinds import KINDS
 from .commands import EXPECT, Command
 from .compatibility import AUDIT_NAMES_VERSION
+from .events import Event
+from .extensions import is_application_table
 from .outcome import Applied, Outcome
 from .rows import StateRows, require_text
 
 HEAD_BYTES: Final = 72
 RESTORE: Final = 0  # used instead of a command kind in the record of an offline restore
+# These are used likewise in a record's list of operations, for the row `ext-NAME/KEY`.
+PUT_ROW: Final = -1
+DELETE_ROW: Final = -2
 # A new member receives the whole state, so it is recorded as a saved snapshot with this subject
 # prefix. Every release can apply that, unlike a dedicated command.
 NEW_MEMBER_PREFIX: Final = "for new member "
@@ -41,8 +46,8 @@ RECORDS_PER_BLOCK: Final = 50
 BYTES_MAX: Final = 3 * limits.AUDIT_BYTES  # two trails and their pending records
 
 # (number, time_ms, revision, actor, source, kind, subject, reason). The subject is a name, or pairs
-# of kind and name for a transaction. The reason is None if the command was applied. The fields of
-# AuditNames follow if the command had any.
+# of kind and name for a transaction or a call that changed rows. The reason is None if the command
+# was applied. The fields of AuditNames follow if the command had any.
 Record = Any
 _NAME_SEPARATOR: Final = "\0"
 
@@ -130,8 +135,12 @@ class Audit:
         body: list[Any],
         outcome: Outcome,
         version: int = 0,
+        changed_rows: Sequence[tuple[int, str]] = (),
     ) -> None:
-        """Append a record of a command, which has the command `version`, and of its outcome."""
+        """Append a record of a command, which has the command `version`, and of its outcome.
+
+        `changed_rows` is the result of `list_changed_rows`.
+        """
         self.number += 1
         subject = body[0]
         reason = None
@@ -140,6 +149,8 @@ class Audit:
             subject = subject[: limits.NAME_BYTES] if type(subject) is str else ""
         elif type(subject) is not str or kind in _TOKEN_KINDS:
             subject = _extract_audit_subject(kind, body)
+        if changed_rows:
+            subject = [*(subject if type(subject) is list else [(kind, subject)]), *changed_rows]
         # Anyone can cause any number of rejections, so they must never evict a permission change.
         trail = self.security if kind in SECURITY_KINDS and reason is None else self.writes
         record: Record = (
@@ -229,10 +240,22 @@ def apply_audit_only(_rows: StateRows, body: list[Any]) -> None:
     require_text("name", body[0])
 
 
+def list_changed_rows(events: list[Event]) -> list[tuple[int, str]]:
+    """Return the operations that an audit record lists for the changed rows of extensions."""
+    return [
+        (DELETE_ROW if is_deleted else PUT_ROW, f"{table}/{key}")
+        for _, table, key, _, is_deleted in events
+        if is_application_table(table)
+    ]
+
+
 def describe_action(kind: int, subject: object) -> list[str]:
     """Describe an audited command, such as `put job web`, with one item per operation."""
     if isinstance(subject, list | tuple):
         return [words for pair in subject for words in describe_action(*pair)]
+    if kind in (PUT_ROW, DELETE_ROW):
+        table, _, key = str(subject).partition("/")
+        return [f"{'put' if kind == PUT_ROW else 'delete'} {table} {key}"]
     if kind == cluster.SaveSnapshot.kind and str(subject).startswith(NEW_MEMBER_PREFIX):
         return [f"add member {str(subject).removeprefix(NEW_MEMBER_PREFIX)}"]
     if kind == cluster.SaveSnapshot.kind and str(subject).startswith(KEY_CHANGE_PREFIX):
@@ -247,10 +270,15 @@ def describe_action(kind: int, subject: object) -> list[str]:
 def _extract_audit_subject(kind: int, body: list[Any]) -> object:
     """Return the name of what an applied command changed, for its audit record.
 
-    For a transaction, return the command kind and row name of each write.
+    For a transaction, return the command kind and row name of each write. Restored rows are left
+    to `list_changed_rows`.
     """
     if kind == c.Transaction.kind:
-        return [(part, fields[0]) for part, fields in body[0] if part != EXPECT]
+        return [
+            (c.CallExtension.kind if part == c.CommitEffects.kind else part, fields[0])
+            for part, fields in body[0]
+            if part not in (EXPECT, c.RestoreRow.kind)
+        ]
     if kind == acl.PutToken.kind:
         return f"{body[1]} ({body[0]})"
     if kind == acl.Bootstrap.kind:

@@ -418,6 +418,25 @@ class StageChanges(Command):
     rows: list[list[Any]]
 
 
+@command(63, since_schema=12)
+class RestoreRow(Command):
+    """Write a row of an extension as a backup holds it, without running `apply`.
+
+    Attributes:
+        name: The name of the extension.
+        version: The version of the extension that wrote the backup's table.
+        key: The key of the row.
+        row: The content of the row.
+        digest: The digest that the present row must have, b"" if it must not exist, or None.
+    """
+
+    name: str
+    version: int
+    key: str
+    row: bytes
+    digest: bytes | None = None
+
+
 @command(17, since_schema=3)
 class Transaction(DocumentCommand):
     """Apply several writes and expectations atomically, given as [[kind, body], ...]."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 from ..kinds import TRANSACTIONAL_KINDS
 from .acl_commands import PutPolicy
 from .command_kinds import FIELD_COUNTS, KINDS
-from .commands import ROW_COMMANDS, Transaction
+from .commands import ROW_COMMANDS, CallExtension, CommitEffects, Transaction
 from .lock_commands import TakeLock
 
 # For each command version: the schema that a voter needs to apply it, and the newest schema whose
@@ -40,9 +40,11 @@ LOCKS_SCHEMA: Final[int] = TakeLock.since_schema  # These nodes also understand 
 # Nodes with this schema protect allocations, and record the revisions of statuses and restores.
 ALLOCATIONS_SCHEMA: Final = 9
 EFFECTS_VERSION: Final = 5  # Extension calls of an older version run as in release 0.6.0.
-# These effects include the rows staged just before them. The second can carry a fingerprint.
+# These effects include the rows staged just before them. The second is otherwise like 7.
 STAGED_EFFECTS_VERSIONS: Final = (6, 8)
 FINGERPRINT_VERSION: Final = 7  # These commands can carry the fingerprint of their request.
+# A transaction may hold a call's effects, and the audit log names the changed rows of extensions.
+ROWS_VERSION: Final = 7
 AUDIT_NAMES_VERSION: Final = 6  # These commands can carry names for their audit record.
 ROW_LIMIT_EXEMPT_VERSION: Final = 6  # Locks and backup records may then exceed the row limit.
 SCHEMA_BY_VERSION: Final = {version: needed for version, (needed, _) in _VERSIONS.items()}
@@ -78,6 +80,9 @@ LEGACY_BODIES: Final[dict[int, dict[int, int]]] = {
 _KIND_VERSIONS: Final[dict[int, int]] = {
     kind: _find_first_version(command.since_schema) for kind, command in KINDS.items()
 }
+_OPERATION_VERSIONS: Final[dict[int, int]] = _KIND_VERSIONS | dict.fromkeys(
+    (CallExtension.kind, CommitEffects.kind), ROWS_VERSION
+)
 _ROW_VERSIONS: Final[dict[Any, int]] = {
     row: min(_KIND_VERSIONS[command.kind] for command, of in ROW_COMMANDS.items() if of is row)
     for row in ROW_COMMANDS.values()
@@ -110,8 +115,8 @@ MAY_NEED_NEWER_VERSION: Final = frozenset({_POLICY, _TRANSACTION}) | {
 
 
 def is_command_kind_in_version(kind: int, version: int) -> bool:
-    """Check whether a kind of command exists in a command version."""
-    return kind in _KIND_VERSIONS and _KIND_VERSIONS[kind] <= version
+    """Check whether a transaction of a command version knows a kind of operation."""
+    return kind in _OPERATION_VERSIONS and _OPERATION_VERSIONS[kind] <= version
 
 
 def is_expectation_table_in_version(table: str, version: int) -> bool:
@@ -150,5 +155,5 @@ def _find_operation_version(operation: Any) -> int:
         case [0, [table, *_]]:  # EXPECT
             return _TABLE_VERSIONS.get(table, _VERSION_OF_UNKNOWN)
         case [int(kind), _]:
-            return _KIND_VERSIONS.get(kind, _VERSION_OF_UNKNOWN)
+            return _OPERATION_VERSIONS.get(kind, _VERSION_OF_UNKNOWN)
     return 0

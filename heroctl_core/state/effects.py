@@ -33,7 +33,9 @@ def digest_row(row: bytes | None) -> bytes | None:
 
 
 def parse_effects(body: list[Any]) -> CommitEffects | None:
-    """Return the command with this body, or None if a field has the wrong type."""
+    """Return the command with this body, or None if a field is missing or has a wrong type."""
+    if len(body) != len(CommitEffects.__match_args__):
+        return None
     try:
         validate_command(CommitEffects.kind, body, "", "")
     except CommandRejected:

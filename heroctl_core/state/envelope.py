@@ -9,7 +9,15 @@ from ..base.codec import pack, unpack
 from .audit import AuditNames
 from .cluster_commands import CommitRestore
 from .command_kinds import FIELD_COUNTS, KINDS, from_operation, to_operation
-from .commands import EXPECT, CallExtension, Command, CommitEffects, PutJobStatus
+from .commands import (
+    EXPECT,
+    CallExtension,
+    Command,
+    CommitEffects,
+    PutJobStatus,
+    RestoreRow,
+    Transaction,
+)
 from .compatibility import (
     AUDIT_NAMES_VERSION,
     EFFECTS_VERSION,
@@ -17,6 +25,7 @@ from .compatibility import (
     LEGACY_BODIES,
     MAY_NEED_NEWER_VERSION,
     OLDEST_WRITTEN_VERSION,
+    ROWS_VERSION,
     SCHEMA_BY_KIND,
     SCHEMA_BY_VERSION,
     STAGED_EFFECTS_VERSIONS,
@@ -119,22 +128,34 @@ def encode_parts(
 
 
 def raise_version(data: bytes, min_version: int) -> bytes:
-    """Encode a command again, so that the rules of at least `min_version` apply to it."""
-    kind, version, *rest = decode_parts(data)
-    return pack([kind, max(version, min_version), *rest])
+    """Return an encoded command to which the rules of at least `min_version` apply."""
+    version = max(data[VERSION_OFFSET], min_version)
+    return b"%b%c%b" % (data[:VERSION_OFFSET], version, data[VERSION_OFFSET + 1 :])
 
 
 def replace_command(
     data: bytes, command: CallExtension | CommitEffects, *, is_staged: bool = False
 ) -> bytes:
-    """Encode the request of an encoded call again, with the command that a node chose for it."""
-    kind, body = to_operation(command)
-    _, version, request_id, request_ms, actor, source, _ = decode_parts(data)
-    plain, with_fingerprint = (
-        STAGED_EFFECTS_VERSIONS if is_staged else (EFFECTS_VERSION, FINGERPRINT_VERSION)
-    )
-    version = with_fingerprint if split_source(version, source)[0] else plain
+    """Encode a request again, with the command that a node chose in place of its call."""
+    kind, body = chosen = to_operation(command)
+    submitted_kind, version, request_id, request_ms, actor, source, submitted = decode_parts(data)
+    if submitted_kind == Transaction.kind:
+        kind = submitted_kind
+        body = [[chosen if part[0] == CallExtension.kind else part for part in submitted[0]]]
+    older, newer = STAGED_EFFECTS_VERSIONS if is_staged else (EFFECTS_VERSION, ROWS_VERSION)
+    version = newer if version >= ROWS_VERSION else older
     return pack([kind, version, request_id, request_ms, actor, source, body])
+
+
+def find_parts(body: list[Any], kind: int) -> list[list[Any]]:
+    """Return the bodies of a transaction's operations of one kind. It need not be valid."""
+    if type(body[0]) is not list:
+        return []
+    return [
+        part[1]
+        for part in body[0]
+        if type(part) is list and len(part) == 2 and part[0] == kind and type(part[1]) is list
+    ]
 
 
 def add_audit_names(data: bytes, names: AuditNames) -> bytes:
@@ -205,13 +226,18 @@ def read_called_extension(data: bytes) -> tuple[str, int] | None:
 
 
 def read_written_extension_versions(data: bytes) -> dict[str, int]:
-    """Return the extension version of each table that encoded effects or a restore commit write.
+    """Return the extension version of each table that an encoded command writes.
 
-    The result is empty for any other command.
+    The command must be valid. A call's payload writes no table.
     """
-    if KINDS.get(data[KIND_OFFSET]) is CommitEffects:
+    kind = data[KIND_OFFSET]
+    if kind in (CommitEffects.kind, RestoreRow.kind):
         name, version, *_ = decode_body(data)
         return {PREFIX + name: version}
+    if kind == Transaction.kind and data[VERSION_OFFSET] >= ROWS_VERSION:
+        body = decode_body(data)
+        parts = find_parts(body, CommitEffects.kind) + find_parts(body, RestoreRow.kind)
+        return dict(sorted((PREFIX + name, version) for name, version, *_ in parts))
     if not is_restore_commit(data):
         return {}
     versions = CommitRestore(*decode_body(data)).versions  # An older body does not have this field.

@@ -1,4 +1,4 @@
-"""The rules for extension calls. See extensions.py.
+"""The rules for extension calls and for restored rows. See extensions.py.
 
 If the log carries a call instead of its effects, every node runs it, also during replay. The code
 must then be deterministic and cannot return a Reply, and an exception stops every node. A node
@@ -8,6 +8,7 @@ needs the extension to restart with such a call in its log, and an offline save 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
@@ -15,17 +16,20 @@ from .. import limits
 from ..errors import REJECT_REASONS, StateDefect
 from .commands import CommitEffects, StageChanges
 from .compatibility import EFFECTS_VERSION
+from .effects import digest_row
 from .extensions import (
     PREFIX,
     CallRules,
     CallStamp,
     Extension,
     Refusal,
+    is_application_table,
     is_extension_name,
     run_extension,
 )
 from .rows import RuleViolation, StateRows, check_row_size_within_limit, quote_field, require_text
 from .tables import Table
+from .validation import INT_MAX
 
 
 def call_extension(rows: StateRows, body: list[Any]) -> None:
@@ -54,6 +58,28 @@ def commit_effects(rows: StateRows, body: list[Any]) -> None:
     _write_extension_changes(rows, effects.name, effects.version, dict(effects.changes))
 
 
+def restore_row(rows: StateRows, body: list[Any]) -> None:
+    """Write a row from a backup. The body is [name, version, key, row, digest]."""
+    name, version, key, row, digest = body
+    if type(name) is not str or not is_application_table(section := PREFIX + name):
+        raise RuleViolation("invalid", "only the rows of a service's extension can be restored")
+    if type(version) is not int or not 1 <= version <= INT_MAX:
+        raise RuleViolation("invalid", f"the version of extension {name} must be positive")
+    require_text(f"a key of extension {name}", key)
+    _check_row(name, key, row)
+    table = rows.tables.get(section) or Table(section)
+    if table.count and table.version not in (0, version):
+        raise RuleViolation(
+            "invalid",
+            f"version {version} of extension {name} wrote this row, but its table has version "
+            f"{table.version}; use a backup of that version, or restore the whole state",
+        )
+    if digest is not None and digest != (digest_row(table.get(key)) or b""):
+        change = "has changed since it was read" if digest else "already exists"
+        raise RuleViolation("conflict", f"{section} {key} {change}")
+    _write_extension_changes(rows, name, version, {key: row})
+
+
 def _write_extension_changes(
     rows: StateRows, name: str, version: int, changes: Mapping[str, bytes | None]
 ) -> None:
@@ -62,7 +88,8 @@ def _write_extension_changes(
     if table is None:  # This node has not registered the extension.
         table = rows.tables[section] = Table(section)
     newest_version = max(version, table.version) if table.count else version
-    with rows.rollback_on_error():
+    is_in_transaction = rows.undo is not None
+    with nullcontext() if is_in_transaction else rows.rollback_on_error():
         assert rows.undo is not None
         rows.undo.append(partial(setattr, table, "version", table.version))
         rows.committed.preserve_totals(section)

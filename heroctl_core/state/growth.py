@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from ..base.codec import pack, unpack
@@ -27,9 +28,11 @@ from .commands import (
     PutSecretValue,
     PutSetting,
     PutTask,
+    RestoreRow,
     Reversion,
     Transaction,
 )
+from .extensions import PREFIX
 from .names import RESTORE_TEST_JOB
 
 GetRow = Callable[[str, str], bytes | None]  # Returns the row for a table and a key.
@@ -64,6 +67,8 @@ def estimate_growth_bytes(kind: int, body: list[Any], get_row: GetRow) -> int:
     command = COMMANDS.get(kind)
     if command is PutJobStatus:
         return _estimate_status_growth_bytes(body[1], get_row(KINDS["job"].table, body[0]))
+    if command is RestoreRow:
+        return estimate_changes_growth_bytes([body[2:4]], partial(get_row, PREFIX + body[0]))
     # A reversion writes a version that the row already holds.
     if command is None or command not in _TABLES or issubclass(command, Reversion):
         return 0

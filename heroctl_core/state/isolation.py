@@ -80,8 +80,10 @@ class CommittedState:
         """Return one encoded row, or None."""
         while True:
             checkpoint = self.checkpoint
-            # `Table.get` is inlined, because every stale read takes this path.
-            row = checkpoint.tables[kind].parts[zlib.crc32(key.encode()) % PART_COUNT].get(key)
+            try:  # `Table.get` is inlined, because every stale read takes this path.
+                row = checkpoint.tables[kind].parts[zlib.crc32(key.encode()) % PART_COUNT].get(key)
+            except KeyError:  # This node has neither the extension nor any of its rows.
+                row = None
             if checkpoint.old_rows:
                 row = checkpoint.old_rows.get((kind, key), row)
             if self.checkpoint is checkpoint:

@@ -34,7 +34,7 @@ from .audit import apply_audit_only
 from .command_kinds import FIELD_COUNTS
 from .commands import EXPECT
 from .compatibility import is_command_kind_in_version, is_expectation_table_in_version
-from .extension_rules import call_extension, commit_effects
+from .extension_rules import call_extension, commit_effects, restore_row
 from .rows import (
     BACKUPS,
     RuleViolation,
@@ -290,11 +290,15 @@ _ROW_RULES: Final = {
     command: _CUSTOM_ROW_RULES.get(command) or _build_default_command_handler(command, kind)
     for command, kind in c.ROW_COMMANDS.items()
 }
-_TRANSACTION_RULES: Final = {
+_TRANSACTION_RULES: Final[dict[type[c.Command], Rule]] = {
     command: _ROW_RULES[command]
     for command, kind in c.ROW_COMMANDS.items()
     if kind.is_transactional and not issubclass(command, c.Reversion)
-} | {c.ClaimIngress: ingress.claim_ingress}
+} | {
+    c.ClaimIngress: ingress.claim_ingress,
+    c.CommitEffects: commit_effects,
+    c.RestoreRow: restore_row,
+}
 _RULES: Final[dict[type[c.Command], Rule]] = {
     **_ROW_RULES,
     c.ClaimIngress: ingress.claim_ingress,
@@ -328,6 +332,7 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     cluster.CommitRestore: staging.commit_restore,
     c.CallExtension: call_extension,
     c.CommitEffects: commit_effects,
+    c.RestoreRow: restore_row,
     c.StageChanges: stage_changes,
     cluster.AbortRestore: staging.abort_restore,
     lock_kinds.TakeLock: locks.acquire_lock,

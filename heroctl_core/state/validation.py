@@ -242,16 +242,16 @@ _RENEWAL: Final = _Tuple({"leases": _List(_BYTES), "waiting": _List(_WAITER)})
 
 # A field name has the same type in every command, except where _OVERRIDES says otherwise.
 _FIELDS: Final[dict[str, _Field]] = {
-    **dict.fromkeys(("accessor", "address", "holder", "name", "node", "note"), _TEXT),
+    **dict.fromkeys(("accessor", "address", "holder", "key", "name", "node", "note"), _TEXT),
     **dict.fromkeys(("series", "state", "table"), _TEXT),
     **dict.fromkeys(("data_key", "lease", "payload", "record", "sealed", "secret_hash"), _BYTES),
-    **dict.fromkeys(("spec", "status", "value", "wrapped"), _BYTES),
+    **dict.fromkeys(("row", "spec", "status", "value", "wrapped"), _BYTES),
     **dict.fromkeys(("at_once", "is_recorded", "paused", "revoke"), _FLAG),
     **dict.fromkeys(("expect", "fence", "version"), _REVISION),
     **dict.fromkeys(("allowed", "denied", "keys", "policies", "roles"), _NAMES),
     **dict.fromkeys(("labels", "metadata"), _LABELS),
     **dict.fromkeys(("before_ms", "lost_ms"), _Integer(_MILLISECONDS)),
-    **dict.fromkeys(("after", "fingerprint", "result"), _Optional(_BYTES)),
+    **dict.fromkeys(("after", "digest", "fingerprint", "result"), _Optional(_BYTES)),
     "changes": _List(_Tuple({"key": _TEXT, "row": _Optional(_BYTES)})),
     "origin": _BYTES,
     "reads": _List(_Tuple({"key": _TEXT, "digest": _Optional(_BYTES)})),
@@ -278,6 +278,8 @@ _OVERRIDES: Final[dict[tuple[int, str], _Field]] = {
     (c.CallExtension.kind, "version"): _STORED_INTEGER,
     (c.CommitEffects.kind, "name"): _ExtensionName("text"),
     (c.CommitEffects.kind, "version"): _COUNT,
+    (c.RestoreRow.kind, "name"): _ExtensionName("text"),
+    (c.RestoreRow.kind, "version"): _COUNT,
     (c.PutIngress.kind, "spec"): _ROUTE,
     (c.ClaimIngress.kind, "spec"): _ROUTE,
     (c.ResealSecret.kind, "sealed"): _List(_BYTES),

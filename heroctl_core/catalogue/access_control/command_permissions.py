@@ -47,7 +47,7 @@ _REQUIRED_PERMISSIONS: Final[dict[type[Command], tuple[str, str]]] = {
     cluster.PutBackupRecord: ("write", "backup"),
     cluster.DeleteBackupRecord: ("delete", "backup"),
     cluster.PutSharedConfig: ("*", "*"),
-    **dict.fromkeys((c.CallExtension, c.CommitEffects), ("write", "extension")),
+    **dict.fromkeys((c.CallExtension, c.CommitEffects, c.RestoreRow), ("write", "extension")),
     **dict.fromkeys(
         (locks.TakeLock, locks.DropLocks, locks.BreakLock, locks.HoldLock, locks.ReleaseLock),
         ("write", "lock"),
@@ -92,6 +92,8 @@ def check_command_permissions(
             from .allocations import check_reserved_setting
 
             check_reserved_setting(actor, action, name)
+    if isinstance(command, c.RestoreRow):  # `write` alone allows only what `apply` allows.
+        check_permission(actor, "restore", "snapshot", "*")
 
 
 def check_write_permission(actor: Actor, action: str, resource: str, name: str) -> None:

@@ -4,6 +4,8 @@ A round runs its calls in order, each against the rows as its predecessors left 
 them together. Two kinds of call are proposed with their payload instead of their effects, so that
 the leader runs them (raft/requests/leader_calls.py): a call that reads `stamp.revision`, and one
 whose changes exceed a log entry. While a member runs release 0.6.0, every node runs every call.
+
+A call in a transaction is always replaced with its effects, so those two kinds are refused there.
 """
 
 from __future__ import annotations
@@ -13,11 +15,13 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+from ... import limits
 from ...base.callbacks import GuardedFuture
 from ...errors import CommandRejected, NotApplied
 from ...state.call_effects import CallRun, encode_if_fits, refuse_reply, run_call, write_changes
-from ...state.commands import CallExtension
-from ...state.envelope import replace_command
+from ...state.commands import CallExtension, CommitEffects, Transaction
+from ...state.compatibility import ROWS_VERSION
+from ...state.envelope import KIND_OFFSET, raise_version, replace_command
 from ...state.extensions import CallRules, CallStamp, Extension
 from ...state.growth import estimate_changes_growth_bytes
 from ...state.machine import View
@@ -32,7 +36,7 @@ class QueuedWrite:
 
     Attributes:
         write: The command as it was submitted.
-        call: The same command, decoded, if it is a call.
+        call: The call that the command is, or that it holds as a transaction.
         may_read: Whether the caller may read the extension's rows, which an exception may quote.
         deadline_s: The monotonic time at which the write is no longer proposed.
         is_proposed: Whether the engine has the write now.
@@ -58,6 +62,7 @@ class Round:
     `old_members` names the members that cannot apply effects. If there are any, `view` must be
     linearizable, because a failure is then reported without going through the log.
     `is_upgraded` means that no member would log a payload if it were the leader.
+    `names_rows` means that every member can name the rows of a call in its audit record.
     `check_growth` is `CommandWriter.check_growth`.
     """
 
@@ -70,6 +75,7 @@ class Round:
         origin: bytes,
         old_members: Sequence[str],
         is_upgraded: bool,
+        names_rows: bool,
         compute_turn_ms: Callable[[], int],
         check_growth: Callable[[Callable[[], int]], None],
     ) -> None:
@@ -80,6 +86,7 @@ class Round:
         self._origin = origin
         self._old_members = old_members
         self._is_upgraded = is_upgraded
+        self._names_rows = names_rows
         self._compute_turn_ms = compute_turn_ms
         self._tables: dict[str, Table] = {}
         self._has_effects = False
@@ -110,6 +117,9 @@ class Round:
         call = queued.call
         if call is None:
             return submitted, False
+        if self._names_rows:
+            submitted = raise_version(submitted, ROWS_VERSION)
+        is_transaction = submitted[KIND_OFFSET] == Transaction.kind
         table = self._get_table(self._extensions[call.name])
         stamp = CallStamp(self._view.revision + len(self.writes) + 1, self._time_ms, call.version)
         rules = self._choose_rules()
@@ -122,6 +132,8 @@ class Round:
         after = self.writes[-1][1].scoped_id if self.writes else None
         turn_ms = self._compute_turn_ms()
         effects = replace(run.effects, after=after, origin=self._origin, turn_ms=turn_ms)
+        if is_transaction:
+            effects = replace(effects, result=None)
         envelope = encode_if_fits(submitted, effects)
         if envelope is None:
             effects = replace(effects, reads=[], fingerprint=run.fingerprint)
@@ -130,6 +142,8 @@ class Round:
         if envelope is not None and not needs_revision:
             write_changes(table, effects)
             return envelope, True
+        if is_transaction:
+            return _refuse_in_transaction(submitted, effects, needs_revision=needs_revision), True
         if not self._is_upgraded:
             if run.has_reply:
                 refusal = refuse_reply(effects, needs_revision=needs_revision)
@@ -170,3 +184,21 @@ class Round:
                 f"but node {member} runs a release without results",
                 hint=f"upgrade node {member}, or remove it from the cluster; then try again",
             )
+
+
+def _refuse_in_transaction(
+    submitted: bytes, effects: CommitEffects, *, needs_revision: bool
+) -> bytes:
+    """Encode a transaction with the refusal of its call, which only the leader could run."""
+    reason = "too_large"
+    message = (
+        f"the transaction and the changes of extension {effects.name} exceed "
+        f"{limits.ENTRY_BYTES} bytes"
+    )
+    if needs_revision:
+        reason = "invalid"
+        message = f"extension {effects.name} cannot read stamp.revision in a transaction"
+    envelope = encode_if_fits(submitted, replace(effects, changes=[], refusal=[reason, message]))
+    if envelope is None:
+        raise CommandRejected(reason, message)
+    return envelope

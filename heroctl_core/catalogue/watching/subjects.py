@@ -49,8 +49,8 @@ class WatchableResource(Protocol):
     def _decode_row(self, key: str, row: bytes) -> RowValue: ...
 
 
-class _StoredTable:
-    """The table of an extension that only other members have registered."""
+class WatchableExtension:
+    """What a watch needs of an extension's table. One permission covers all its rows."""
 
     _right = "extension"
     _prefix = ""
@@ -86,7 +86,7 @@ class WatchableCollections:
     def _resources(self) -> tuple[WatchableResource, ...]:
         tables = {PREFIX + name for name in self._list_extensions()}
         stored = sorted(tables.difference(resource._table for resource in self._registered))
-        return (*self._registered, *map(_StoredTable, stored))
+        return (*self._registered, *map(WatchableExtension, stored))
 
     def resolve_prefix(self, prefix: str, actor: Actor) -> KeyRange:
         """Resolve a watch prefix to a table and a key prefix.
@@ -177,7 +177,7 @@ class WatchableCollections:
 
     def _find_resource_type_of_row(self, table: str, key: str) -> WatchableResource:
         found = (r for r in self._registered if r._table == table and key.startswith(r._prefix))
-        return next(found, None) or _StoredTable(table)
+        return next(found, None) or WatchableExtension(table)
 
     named = DeprecatedAlias("identify_row")
     place = DeprecatedAlias("resolve_prefix")

@@ -199,7 +199,8 @@ class AsyncClient(EndpointMixin, ClientCoordination, HidesNames):
         Args:
             parts: The results of `put_command`, `delete_command` and `expectation` for jobs,
                 secrets, settings, ingress routes and nodes. Each row may appear once. The limits
-                are 500 parts and 256 KiB in total.
+                are 500 parts and 256 KiB in total. One part may be an extension's `call_command`.
+                Its changes count toward the size, and its result is not returned.
             under: The result of `lock` or `locks.hold`. Nothing is written if it is no longer held.
                 After `lock break` without `--now`, a hold lasts until its TTL expires.
             request_id: An idempotency key. Reuse it when you retry the write.
@@ -240,7 +241,7 @@ class AsyncClient(EndpointMixin, ClientCoordination, HidesNames):
         for the submitted ones, and so does `close`.
 
         Args:
-            command: The result of a client's `put_command` or `delete_command`.
+            command: The result of a client's `put_command`, `delete_command` or `call_command`.
             request_id: An idempotency key. Reuse it when you retry the write.
 
         Returns:

@@ -12,7 +12,7 @@ from ...cache.blocking_cache import LocalCopy
 from ...cache.contents import OnChange
 from ...catalogue.values import invalid_input
 from ...values.rows import CallResult, ExtensionRow
-from ..documents import parse_value
+from ..documents import Part, parse_call_result, parse_value
 from ..wire import build_path
 from .client import Client
 from .resources import Consistency, RemoteService, fetch_all_pages
@@ -50,12 +50,23 @@ class ExtensionTable(RemoteService):
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
             Unreachable: No node responded.
         """
+        body = self.call_command(payload).document
+        reply = (self._request("POST", self._path, body=body, request_id=request_id)).body
+        result = parse_call_result(reply)
+        return CallResult(reply["revision"], None if result is False else result, result is False)
+
+    def call_command(self, payload: bytes) -> Part:
+        """Build a call for `transaction` or `submit`. Nothing is sent yet.
+
+        Args:
+            payload: The bytes to pass to `apply`.
+
+        Raises:
+            Invalid: The payload is not bytes.
+        """
         if type(payload) is not bytes:
             raise invalid_input(f"a payload of {self._section} must be bytes")
-        body = {"payload": base64.b64encode(payload).decode()}
-        reply = (self._request("POST", self._path, body=body, request_id=request_id)).body
-        result = base64.b64decode(reply["result"]) if "result" in reply else None
-        return CallResult(reply["revision"], result, "is_result_evicted" in reply)
+        return Part("call", self._section, "", {"payload": base64.b64encode(payload).decode()})
 
     def get(self, key: str, *, consistency: Consistency = "linearizable") -> bytes | None:
         """Read one row of the extension.

@@ -20,7 +20,7 @@ from ... import limits
 from ...errors import CommandRejected, HeroctlError, NotApplied, OutcomeUnknown, Overloaded
 from ...state.outcome import Applied, Outcome, Rejected
 from ..batches import Batch
-from ..documents import build_part_call
+from ..documents import build_part_call, parse_call_result
 from ..retry import RetryState
 from ..wire import Answer, ClientRequest
 from .backend import Gate, Workers, create_future, sleep, start_future
@@ -68,7 +68,7 @@ class _SubmittedWrite:
         if self.future.done():
             return
         if isinstance(result, Answer):
-            self.future.set_result(Applied(result.body["revision"]))
+            self.future.set_result(Applied(result.body["revision"], parse_call_result(result.body)))
         elif isinstance(result, CommandRejected) and result.reason in _OUTCOME_REASONS:
             self.future.set_result(Rejected(result.reason, result.message, 0))
         else:

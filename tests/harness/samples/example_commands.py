@@ -102,6 +102,7 @@ _EXAMPLES: list[c.Command] = [
     c.CommitEffects(
         "notes", 1, [["note", b"third"]], None, b"3", [["absent", None]], None, 0, None, b"n1", 50
     ),
+    c.RestoreRow("notes", 1, "restored", b"fourth", b""),
     acl.PutPolicy("readers", [_RULE]),
     acl.DeletePolicy("unused"),
     acl.PutRole("shop", ["readers"]),

@@ -61,6 +61,7 @@ from heroctl_core.state.commands import (
     PutSetting,
     PutTask,
     ResealSecret,
+    RestoreRow,
     RevertJob,
     RevertSecret,
     RevertSetting,
@@ -176,7 +177,9 @@ COMMANDS: list[tuple[Command, str, str, str]] = [
 
 def test_every_command_kind_has_a_permission_case() -> None:
     built_by_nodes = {ClaimIngress, CommitEffects, StageChanges}
-    assert {type(command) for command, *_ in COMMANDS} == set(KINDS.values()) - built_by_nodes
+    needs_two = {RestoreRow}  # See tests/unit/server/test_row_operations.py.
+    covered = {type(command) for command, *_ in COMMANDS}
+    assert covered == set(KINDS.values()) - built_by_nodes - needs_two
 
 
 def test_submit_refuses_ready_made_effects_even_from_the_operator(catalogue: Catalogue) -> None:
