@@ -118,7 +118,7 @@ def test_extension_routes_enforce_permissions(served: ServedNode) -> None:
         served.token({"resource": "extension", "name": "fl*", "actions": ["read"]})
     )
     assert reads.get(FLAGS).body["items"] == []
-    with pytest.raises(CommandRejected, match="this node has no extension flat"):
+    with pytest.raises(CommandRejected, match="flat has no rows, and no member has registered"):
         reads.get("/v1/extensions/flat")
     for call in (
         lambda: reads.get("/v1/extensions/other"),
