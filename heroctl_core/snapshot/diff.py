@@ -14,11 +14,13 @@ from typing import Any, Final, Literal
 
 from ..base.codec import shard_for_key, unpack
 from ..base.json_text import ValuePair, diff_fields, replace_non_json_values
+from ..base.row_display import diff_rows
 from ..crypto.sealed import Keyring
 from ..errors import Damaged
 from ..kinds import DOCUMENT_KINDS, KINDS
 from ..state.extensions import SHARED_CONFIG, is_application_table
 from ..state.rows import describe_row
+from ..state.saved_copy import HEAD, decode_head
 from .manifest import DIGESTS
 from .sections import Record
 
@@ -133,8 +135,12 @@ def _compare_rows(
     (_, new_row) = new
     if old_row is None or new_row is None:
         yield ObjectChange("added" if old_row is None else "removed", noun, name)
-    elif kind == _COUNT_ONLY_KIND or is_application_table(kind):
+    elif kind == _COUNT_ONLY_KIND:
         yield ObjectChange("changed", noun, name)
+    elif is_application_table(kind):
+        # The head of the data of snapshot hooks lists digests, which mean nothing to users.
+        is_head = key == HEAD and decode_head(new_row) is not None
+        yield ObjectChange("changed", noun, name, {} if is_head else diff_rows(old_row, new_row))
     else:
         try:
             before = replace_non_json_values(decode_user_fields(old[0].keyring, kind, key, old_row))

@@ -126,7 +126,7 @@ def test_secrets_are_compared_by_value_and_never_shown() -> None:
         list(diff(before, replace(after, keyring=None)))
 
 
-def test_metrics_and_extensions_have_no_fields() -> None:
+def test_metrics_and_added_rows_have_no_fields() -> None:
     one = state(AppendMetrics([["cpu", {}, [[T0, 1.0]]]]))
     two = state(AppendMetrics([["cpu", {}, [[T0, 2.0]]]]))
     (change,) = diff(one, two)
@@ -136,10 +136,21 @@ def test_metrics_and_extensions_have_no_fields() -> None:
     assert list(diff(one, extended)) == [ObjectChange("added", "ext-x", "k")]
 
 
-def test_changed_row_of_an_extension_is_not_decoded() -> None:
-    before = DiffSide(["ext-x"], lambda _: [("k", b"old")], None)
-    after = DiffSide(["ext-x"], lambda _: [("k", b"new")], None)
-    assert list(diff(before, after)) == [ObjectChange("changed", "ext-x", "k")]
+@pytest.mark.parametrize(
+    ("old", "new", "fields"),
+    [
+        (pack({"a": 1, "b": 2}), pack({"a": 1, "b": 3}), {"value.b": (2, 3)}),
+        (pack(1), pack(53), {"value": (1, 53)}),
+        (b"old", b"new", {"text": ("old", "new")}),
+        (b"old", b"\xc1", {}),
+    ],
+)
+def test_changed_row_of_an_extension_has_fields_if_both_sides_can_be_read(
+    old: bytes, new: bytes, fields: dict[str, tuple[object, object]]
+) -> None:
+    before = DiffSide(["ext-x"], lambda _: [("k", old)], None)
+    after = DiffSide(["ext-x"], lambda _: [("k", new)], None)
+    assert list(diff(before, after)) == [ObjectChange("changed", "ext-x", "k", fields)]
 
 
 @pytest.mark.parametrize(
