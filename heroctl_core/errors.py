@@ -30,7 +30,7 @@ from typing import Any, ClassVar, Final, Literal, Self
 from . import limits
 from .base.quoting import shorten
 from .base.redaction import redact, redact_excerpt
-from .released_messages import strip_location
+from .released_messages import describes_bug_in_apply, strip_location
 
 REJECT_REASONS: Final = {
     # reason: (exit code, HTTP status)
@@ -141,6 +141,8 @@ class CommandRejected(HeroctlError):
         super().__init__(shorten(redact_excerpt(message), limits.REJECTION_CHARACTERS), hint=hint)
         self.reason = reason
         self.exit_code, self.http_status = REJECT_REASONS[reason]
+        if reason == "invalid" and describes_bug_in_apply(message):
+            self.http_status = 500  # The fault is the service's, so its monitoring must see it.
 
     def __reduce__(self) -> tuple[type[CommandRejected], tuple[str, str], dict[str, object]]:
         """Include the reason when pickling; without it, the error would break a process pool."""
@@ -173,7 +175,10 @@ class Denied(CommandRejected):
 
 
 class Invalid(CommandRejected):
-    """An argument or a document is not valid. The message names the field."""
+    """An argument or a document is not valid. The message names the field.
+
+    A bug in an extension's `apply` also raises this, with the `http_status` 500.
+    """
 
     reason = "invalid"
     exit_code, http_status = REJECT_REASONS[reason]

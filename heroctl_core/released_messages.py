@@ -54,6 +54,10 @@ TOKEN_EXPIRED: Final = "the token has expired"  # noqa: S105 - a decision has no
 ALERT_SEPARATOR: Final = ": "  # Separates a problem from its cause, and advice from commands.
 
 _OPERATION: Final = r"operation (\d+): "
+_BUG_IN_APPLY: Final = (
+    r"extension \S+ (?:cannot apply this payload: |changed row .* but did not return it"
+    r"|returned a non-bytes value for |returned a result that is not bytes)"
+)
 # The leading `.*` is greedy so that a caller cannot move the match by putting the same words into a
 # name of its own.
 _CONFLICTS: Final = (
@@ -110,6 +114,11 @@ def split_operation_number(message: str) -> tuple[int | None, str]:
     """Split a transaction's rejection into the number of the operation, if any, and the rest."""
     match = re.match(_OPERATION, message)
     return (int(match[1]), message[match.end() :]) if match else (None, message)
+
+
+def describes_bug_in_apply(message: str) -> bool:
+    """Check whether a call was rejected because `apply` raised, or returned a wrong value."""
+    return re.match(f"(?:{_OPERATION})?{_BUG_IN_APPLY}", message) is not None
 
 
 def find_lock_holder(message: str) -> tuple[str, int] | None:

@@ -19,7 +19,15 @@ from .base.plain_values import Converter, build_converter
 from .base.unknown_fields import CONVERSION_ERRORS, UnknownFields, has_named_fields
 from .base.version_prefix import add_version_prefix, split_version_prefix
 from .errors import Invalid, UnsupportedVersion, UsageError
-from .state.extensions import Apply, CallRules, CallStamp, Extension, Refusal, Reply
+from .state.extensions import (
+    Apply,
+    CallRules,
+    CallStamp,
+    Extension,
+    Refusal,
+    Reply,
+    UnreadableCommand,
+)
 from .state.table_view import TableView
 from .typed_table import AsyncTypedTable as AsyncTypedTable
 from .typed_table import C, R, T
@@ -259,8 +267,8 @@ class TypedExtension(Extension, Generic[C, R, T]):
                 "invalid", f"the node does not have version {version} of extension {self.name}"
             )
         writer = self._versions[version]
-        plain = writer._functions["deserialize"](data)
         try:
+            plain = writer._functions["deserialize"](data)
             command = writer._converters_by_rules[rules].command.load(plain)
         except UnknownName as error:
             if rules is not CallRules.CURRENT:
@@ -270,6 +278,10 @@ class TypedExtension(Extension, Generic[C, R, T]):
                 f"extension {self.name} cannot apply this command: {error}; "
                 "the node and the caller must have the same command classes",
             )
+        except Exception as error:  # The user's classes and codec may raise anything.
+            if rules is not CallRules.CURRENT:
+                raise  # Every member may run the call, and would report it in its fault.
+            raise UnreadableCommand from error
         decoded = _DecodedRows(writer, rows, rules)
         try:
             returned = writer._functions["apply"](decoded, command, stamp)

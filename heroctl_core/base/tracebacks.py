@@ -1,13 +1,15 @@
-"""Find the line of a user's function that an exception should be reported at."""
+"""Describe where a user's function has raised an exception, without any of its values."""
 
 from __future__ import annotations
 
 import sys
 import traceback
+from itertools import dropwhile
 from types import FrameType
 from typing import Final
 
 _OWN_PACKAGE: Final = __name__.partition(".")[0]
+_FRAMES_AT_EACH_END: Final = 20  # A RecursionError has a thousand frames.
 
 
 def locate_user_error(error: BaseException, function: object) -> str:
@@ -25,6 +27,21 @@ def locate_user_error(error: BaseException, function: object) -> str:
         return f"{code.co_filename}, line {code.co_firstlineno}"
     frame, line = (in_package or foreign or steps)[-1]
     return f"{frame.f_code.co_filename}, line {line}"
+
+
+def format_frames(error: BaseException) -> list[str]:
+    """Return the file, line and function of each frame, from the first that is not HeroCtl's.
+
+    Logging with `exc_info` would also give the handlers the message, the source and the variables.
+    """
+    steps = traceback.walk_tb(error.__traceback__)
+    lines = [
+        f'  File "{frame.f_code.co_filename}", line {line}, in {frame.f_code.co_name}'
+        for frame, line in dropwhile(lambda step: not _is_foreign(step[0]), steps)
+    ]
+    if (omitted := len(lines) - 2 * _FRAMES_AT_EACH_END) > 1:
+        lines[_FRAMES_AT_EACH_END:-_FRAMES_AT_EACH_END] = [f"  [{omitted} more frames]"]
+    return lines
 
 
 def _is_foreign(frame: FrameType) -> bool:

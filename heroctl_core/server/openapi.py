@@ -138,6 +138,10 @@ def _build_openapi_parameters(route: Route) -> Iterable[dict[str, Any]]:
 
 def _build_problem_response() -> dict[str, Any]:
     return {
-        "description": "The reason why the request failed, and a suggested next step",
+        "description": (
+            "The reason why the request failed, and a suggested next step. Status 500 with the "
+            "reason `invalid` is a bug in an extension's `apply`: nothing was written, so do not "
+            "retry"
+        ),
         "content": {wire.PROBLEM_TYPE: {"schema": to_json_schema(ProblemJson)}},
     }

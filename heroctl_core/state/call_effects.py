@@ -12,12 +12,12 @@ from typing import Any, Final, TypeVar
 from .. import limits
 from ..base.quoting import escape_surrogates, quote
 from ..base.redaction import redact_excerpt
-from ..base.tracebacks import locate_user_error
+from ..base.tracebacks import format_frames, locate_user_error
 from .commands import CallExtension, CommitEffects
 from .effects import digest_row
 from .envelope import replace_command
 from .extension_rules import check_changes, convert_refusal
-from .extensions import CallRules, CallStamp, Extension, Refusal, run_extension
+from .extensions import CallRules, CallStamp, Extension, Refusal, UnreadableCommand, run_extension
 from .outcome import CallFailure
 from .rows import RuleViolation
 from .table_view import TableView
@@ -72,6 +72,7 @@ class CallRun:
         has_reply: Whether `apply` returned a Reply.
         failure: The exception that `apply` raised.
         function: The `apply` that the user wrote.
+        is_unreadable: Whether the failure was in decoding the command, so `apply` has not run.
     """
 
     effects: CommitEffects
@@ -80,6 +81,7 @@ class CallRun:
     has_reply: bool
     failure: BaseException | None = field(repr=False)  # It may quote a secret.
     function: object = None
+    is_unreadable: bool = False
 
 
 def run_call(
@@ -103,7 +105,7 @@ def run_call(
     given = stamp if is_exact else recording
     changes: list[list[Any]] = []
     refusal = result = failure = None
-    has_reply = False
+    has_reply = is_unreadable = False
     try:
         returned, reply = _call_with_deeper_stack(
             _RESERVED_FRAMES,
@@ -121,8 +123,10 @@ def run_call(
             escape_surrogates(redact_excerpt(violation.message)[: 2 * limits.MESSAGE_BYTES]),
         ]
     except BaseException as error:  # noqa: BLE001 – user code; the caller receives the error
-        failure = error
-        refusal = ["invalid", _format_failure(call.name, type(error).__name__)]
+        is_unreadable = isinstance(error, UnreadableCommand)
+        failure = error.__cause__ if is_unreadable else error
+        cause = type(failure).__name__
+        refusal = ["invalid", _format_failure(call.name, cause, is_unreadable=is_unreadable)]
     fingerprint = table.fingerprint.to_bytes(32)
     used = vars(recording)
     reads = {} if rows._is_scanned else rows._reads
@@ -142,7 +146,9 @@ def run_call(
         turn_ms=0,
     )
     function = extension._get_user_apply()
-    return CallRun(effects, fingerprint, "revision" in used, has_reply, failure, function)
+    return CallRun(
+        effects, fingerprint, "revision" in used, has_reply, failure, function, is_unreadable
+    )
 
 
 def encode_if_fits(submitted: bytes, effects: CommitEffects) -> bytes | None:
@@ -185,13 +191,18 @@ def describe_failure(run: CallRun) -> CallFailure | None:
     with suppress(Exception):  # The exception's `__repr__` is user code too.
         cause = redact_excerpt(quote(run.failure, sys.maxsize))
         ellipsis = "..." if len(cause) > _FAILURE_CHARACTERS else ""
-        detail = _format_failure(run.effects.name, cause[:_FAILURE_CHARACTERS] + ellipsis)
+        excerpt = cause[:_FAILURE_CHARACTERS] + ellipsis
+        detail = _format_failure(run.effects.name, excerpt, is_unreadable=run.is_unreadable)
     location = locate_user_error(run.failure, run.function)
+    if not run.is_unreadable:
+        location = "\n".join([location, *format_frames(run.failure)])
     return CallFailure(message, escape_surrogates(detail), escape_surrogates(location))
 
 
-def _format_failure(name: str, cause: str) -> str:
-    return f"extension {name} cannot apply this payload: {cause}"
+def _format_failure(name: str, cause: str, *, is_unreadable: bool) -> str:
+    # `describes_bug_in_apply` in released_messages.py depends on these words.
+    problem = "cannot read this command" if is_unreadable else "cannot apply this payload"
+    return f"extension {name} {problem}: {cause}"
 
 
 def _check_result(name: str, result: object) -> bytes | None:

@@ -114,6 +114,13 @@ class CallRules(Enum):
     CURRENT = auto()  # Only one node runs the call.
 
 
+class UnreadableCommand(Exception):
+    """A payload is not a command. That is its caller's mistake, and not a bug in `apply`.
+
+    `__cause__` is the exception of the decoder.
+    """
+
+
 def _do_nothing(*_: object) -> None:
     """Do nothing. This is the default for every extension hook."""
 

@@ -26,6 +26,7 @@ from ...base import codec
 from ...base.thread_starts import start_or_run
 from ...base.threads import create_library_thread
 from ...errors import NotApplied
+from ...released_messages import describes_bug_in_apply
 from ...state.commands import StageChanges
 from ...state.envelope import read_request_id
 from ...state.exact_calls import (
@@ -207,7 +208,8 @@ class LeaderCalls:
     def _announce_failure(self, request_id: bytes, failure: CallFailure) -> None:
         """Send the text of an exception ahead of its refusal, because the log must not store it."""
         node = self._node
-        log.warning("%s in %s", failure.message, failure.location)
+        level = logging.ERROR if describes_bug_in_apply(failure.message) else logging.WARNING
+        log.log(level, "%s in %s", failure.message, failure.location)
         node.proposals.attach_failure(request_id, failure)
         notice = codec.pack([request_id, *astuple(failure)])
         for member_id in filter(self._is_upgraded, node.replication.followers):

@@ -13,7 +13,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl
 from wsgiref.handlers import format_date_time
 
-from ...errors import HeroctlError, UsageError
+from ...errors import CommandRejected, HeroctlError, UsageError
 from .. import wire
 from ..node_interface import ApiNode
 from ..status import Status
@@ -211,12 +211,12 @@ class HttpExchange:
     def log_failed_write(self, error: HeroctlError) -> None:
         """Count a failed write of a batch, and log it if it needs an operator's attention."""
         self.failed_count += 1
-        if error.http_status in _OPERATOR_STATUSES:
+        if _needs_operator(error):
             _log.warning("%s", error, extra={"request_id": self.id, "caller": self.actor.name})
 
     def log_request(self, error: HeroctlError | None = None) -> None:
         """Log one line for the request, omitting names, query and body, which may be secret."""
-        needs_operator = error is not None and error.http_status in _OPERATOR_STATUSES
+        needs_operator = error is not None and _needs_operator(error)
         # A line costs more than a read, and the audit log already records every write.
         is_routine = error is None and not self.failed_count
         level = logging.WARNING if needs_operator else logging.DEBUG if is_routine else logging.INFO
@@ -247,3 +247,8 @@ class HttpExchange:
                 **(counts if self.write_count else {}),
             },
         )
+
+
+def _needs_operator(error: HeroctlError) -> bool:
+    # A bug in `apply` is logged where it ran, because this message may quote the rows.
+    return error.http_status in _OPERATOR_STATUSES and not isinstance(error, CommandRejected)

@@ -272,6 +272,8 @@ def test_text_of_an_exception_bypasses_the_log(
     assert isinstance(outcome, FailedOnLeader) and outcome.message.endswith("payload: KeyError")
     assert outcome.failure.detail.endswith("KeyError('hunter2')")
     assert f"KeyError in {__file__}, line" in caplog.text and "hunter2" not in caplog.text
+    [logged] = [record.message for record in caplog.records if record.levelname == "ERROR"]
+    assert f'\n  File "{__file__}", line ' in logged
     assert not any(b"hunter2" in data for data, _, _ in bench.nodes["a"].log.entries)
 
 
