@@ -104,6 +104,19 @@ def test_status_holds_without_permission_to_read_and_for_a_repeated_request(
     assert runs == ["raise"]
 
 
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_bug_in_a_transaction_is_reported_likewise(
+    served: ServedNode, caplog: pytest.LogCaptureFixture, *, is_remote: bool
+) -> None:
+    cp: Any = served.client() if is_remote else served.node
+    parts = [cp.settings.put_command("a", 1), PLANS.bind(cp).call_command("raise")]
+    with pytest.raises(Invalid, match=rf"^operation 2: extension plans .*{SECRET}") as caught:
+        cp.transaction(parts)
+    assert (caught.value.http_status, served.node.revision) == (500, 0)
+    [logged] = list_errors(caplog)
+    assert logged.endswith("in look_up") and SECRET not in caplog.text
+
+
 def test_long_traceback_keeps_both_ends(
     served: ServedNode, caplog: pytest.LogCaptureFixture
 ) -> None:
