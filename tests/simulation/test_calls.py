@@ -22,6 +22,11 @@ EXPECTED_EVENTS = Counter(
     {f"calls {end}": 20 for end in ("applied", "refused", "unknown", "not applied")}
     | {"calls run on every node": 20, "calls withheld from followers": 1}
     | {"revision calls committed": 20, "large calls committed": 20}
+    | {
+        f"{kind} {end}": 20
+        for kind in ("transactions", "restores")
+        for end in ("committed", "rejected")
+    }
     | {"stale attempts applied": 100, "parts discarded": 1, "runs that hang": 1}
 )
 
@@ -38,8 +43,11 @@ def test_seeds_keep_all_invariants_and_exercise_every_kind_of_call() -> None:
     assert not EXPECTED_EVENTS - stats
 
 
-def test_seed_is_deterministic() -> None:
-    assert run_calls(3).digest == run_calls(3).digest
+def test_seed_with_an_upgrade_keeps_all_invariants_and_is_deterministic() -> None:
+    run = run_calls(4)
+    assert run.violation is None, run.command()
+    assert run.stats["transactions committed"] and run.stats["restores committed"]
+    assert run.digest == run_calls(4).digest
 
 
 @pytest.mark.long
