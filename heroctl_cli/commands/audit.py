@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections import Counter
+from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -13,6 +13,7 @@ from heroctl_core.base.formatting import format_count
 
 from ..cluster import connection
 from ..documents import reading
+from ..documents.extension_rows import is_row_kind
 from ..terminal import output
 from .audit_verify import verify_audit_log
 
@@ -97,11 +98,19 @@ def summarize_operations(record: AuditRecordJson) -> list[str]:
     operations = record["what"]
     if len(operations) <= _MAX_OPERATIONS_SHOWN:
         return operations
-    counts = Counter(tuple(operation.split(" ")[:2]) for operation in operations)
-    return [
-        f"{verb} {format_count(number, kind, reading.PLURALS.get(kind))}"
-        for (verb, kind), number in counts.items()
-    ]
+    groups = defaultdict(list)
+    for operation in operations:
+        verb, kind = operation.split(" ")[:2]
+        groups[verb, kind].append(operation)
+    return [_summarize_group(verb, kind, group) for (verb, kind), group in groups.items()]
+
+
+def _summarize_group(verb: str, kind: str, operations: list[str]) -> str:
+    """Count the operations with one verb and kind. A call or a single row keeps its name."""
+    if len(operations) == 1 and (verb == "call" or is_row_kind(kind)):
+        return operations[0]
+    noun = f"{kind} row" if is_row_kind(kind) else kind
+    return f"{verb} {format_count(len(operations), noun, reading.PLURALS.get(kind))}"
 
 
 command = click.Group(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import glob
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -10,6 +12,7 @@ from typing import Final
 
 from heroctl_core import limits
 from heroctl_core.base.formatting import quote_last_argument, shell_quote
+from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.errors import CommandRejected
 from heroctl_core.kinds import KINDS
 from heroctl_core.responses.cluster import AuditRecordJson
@@ -17,12 +20,15 @@ from heroctl_core.responses.resources import MetaJson
 from heroctl_core.toolkit.jobs import ALLOCATIONS_PREFIX, PROXIES_PREFIX, RUNNING_PREFIX
 
 from ...commands.audit import format_actor
+from ...documents.extension_rows import is_row_kind
 from ..cluster import ClusterApi, call_if_permitted
 from ..page import ConsolePage, PageRequest, parse_number
 
 _RESTORABLE_KINDS: Final = ("job", "secret", "setting", "node", "ingress", "policy", "role")
 # The orchestrator writes these. Change the job or the route instead.
 _SCHEDULING_PREFIXES: Final = (ALLOCATIONS_PREFIX, PROXIES_PREFIX, RUNNING_PREFIX)
+# Each step of a save by snapshot hooks changes such a key, and at most `head` besides.
+_SAVE_KEY: Final = re.compile(r"writer|outdated|chunk/[0-9a-f]{64}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,15 +53,26 @@ class UndoPage:
 def list_changed_objects(record: AuditRecordJson) -> list[tuple[str, str]]:
     """Return the kind and name of each object whose change in this record can be undone."""
     operations = (operation.split(" ", 2) for operation in record["what"])
-    return [
+    changed = [
         (words[1], words[2])
         for words in operations
-        if record["result"] == "applied"
-        and words[2:]
-        and words[0] in ("put", "delete", "revert")
-        and words[1] in _RESTORABLE_KINDS
-        and not (words[1] == "setting" and words[2].startswith(_SCHEDULING_PREFIXES))
+        if record["result"] == "applied" and words[2:] and words[0] in ("put", "delete", "revert")
     ]
+    if _is_save_of_snapshot_hooks(changed):
+        return []  # Their data can only be restored with the whole state.
+    return [(kind, name) for kind, name in changed if _is_restorable(kind, name)]
+
+
+def _is_save_of_snapshot_hooks(changed: Sequence[tuple[str, str]]) -> bool:
+    others = [(kind, name) for kind, name in changed if name != "head"]
+    return bool(others) and all(is_row_kind(k) and _SAVE_KEY.fullmatch(name) for k, name in others)
+
+
+def _is_restorable(kind: str, name: str) -> bool:
+    if is_row_kind(kind):
+        return name != HIDDEN
+    is_scheduling = kind == "setting" and name.startswith(_SCHEDULING_PREFIXES)
+    return kind in _RESTORABLE_KINDS and not is_scheduling
 
 
 def load_undo_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
@@ -70,7 +87,8 @@ def load_undo_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     steps = []
     for kind, name in list_changed_objects(record):
         get_history = cluster.select_kind(kind).get_history
-        history = call_if_permitted(get_history, name) if KINDS[kind].is_versioned else None
+        is_versioned = not is_row_kind(kind) and KINDS[kind].is_versioned
+        history = call_if_permitted(get_history, name) if is_versioned else None
         versions = [item["meta"] for item in history["items"]] if history else []
         steps.append(plan_undo(kind, name, record, versions))
     model = UndoPage(record["revision"], record["time"], format_actor(record), tuple(steps))
@@ -84,14 +102,22 @@ def plan_undo(
     """Choose how to undo an audit record's write, given the retained versions, newest first."""
     subject = f"{kind} {name}"
     revision = record["revision"]
-    before = shell_quote(str(revision))
-    restore = f"heroctl snapshot restore-object --before {before} {shell_quote(f'{kind}/{name}')}"
+    restore = _format_restore_command(revision, f"{kind}/{name}")
     if f"delete {subject}" in record["what"]:
         explanation = (
             "This change deleted it. Restore it from continuous backup, which replaces anything "
             "that was stored under this name since then."
         )
         return UndoStep(subject, explanation, restore)
+    if is_row_kind(kind):
+        explanation = (
+            "Restore its previous state from continuous backup, which discards any later changes "
+            "to it. If this change created it, the command finds no such row. Then delete it "
+            "with a call of its extension."
+        )
+        # If the backup lacks the row, its key must not select other rows as a pattern.
+        selector = f"{kind}/{glob.escape(name)}"
+        return UndoStep(subject, explanation, _format_restore_command(revision, selector))
     for version, previous in pairwise([*versions, None]):
         # A write that changes nothing gives the current version its revision, but not its time.
         if version is None or not _was_current_at(revision, version, previous):
@@ -114,6 +140,11 @@ def plan_undo(
         "it. If this change created it, delete it instead.",
         restore,
     )
+
+
+def _format_restore_command(revision: int, selector: str) -> str:
+    before = shell_quote(str(revision))
+    return f"heroctl snapshot restore-object --before {before} {shell_quote(selector)}"
 
 
 def _was_current_at(revision: int, version: MetaJson, previous: MetaJson | None) -> bool:

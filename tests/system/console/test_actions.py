@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -20,6 +21,7 @@ from heroctl_core.base.clock import SystemClock
 from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
 from tests.harness.in_memory.memory_node import CLUSTER, ServedNode, serve
 from tests.harness.samples.console_rows import seed_failed_rollout, seed_failed_task, take_lock
+from tests.harness.samples.extension_rows import TENANTS
 
 pytestmark = pytest.mark.system
 
@@ -29,7 +31,7 @@ expect.set_options(timeout=30_000)
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
-    with serve(tmp_path_factory.mktemp("node")) as node:
+    with serve(tmp_path_factory.mktemp("node"), extensions=[TENANTS]) as node:
         yield node
 
 
@@ -94,6 +96,18 @@ def test_setting_is_found_edited_and_reverted(page: Page, served: ServedNode) ->
     _visit(page, "/audit")
     _click(page, "Show command", "link")
     _check(page, "heroctl setting revert --to 2 --expect")
+
+
+def test_deleted_row_has_its_restore_command(page: Page, served: ServedNode) -> None:
+    key = "<img src=x onerror=alert(1)>  it's $(x)/*"
+    TENANTS.bind(served.node).call({key: 1})
+    revision = TENANTS.bind(served.node).call({key: None}).revision
+    _visit(page, "/audit")
+    _check(page, f"delete ext-tenants {key}")
+    _click(page, "Show command", "link")
+    _check(page, "This change deleted it.")
+    command = shlex.split(page.locator(".cmd code").text_content() or "")
+    assert command[2:] == ["restore-object", "--before", str(revision), f"ext-tenants/{key}"]
 
 
 def test_concurrent_edit_keeps_both_texts(page: Page, served: ServedNode) -> None:
