@@ -40,6 +40,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "config": ("config", "Validate and show the server configuration (server.yaml)."),
     "dev": ("dev", "Run a local cluster for development."),
     "exec": ("exec", "Run a command with secrets and settings in its environment."),
+    "extension": ("extension", "Read the rows of extensions."),
     "import": ("import_file", "Import a .env, Kubernetes, Consul or Compose file."),
     "ingress": ("ingress", "Manage ingress routes, which map hosts and paths to jobs."),
     "init": ("init", "Set up this machine as the first node of a new cluster."),
@@ -69,7 +70,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
 _SECTIONS: Final[Sections] = {
     "Check the cluster": "status ui alert audit metrics",
     "Back up and recover": "backup snapshot recover key",
-    "Store and use data": "apply setting secret exec template import",
+    "Store and use data": "apply setting secret extension exec template import",
     "Run and coordinate services": "job ingress node agent task lock",
     "Set up and administer": "init join server dev cluster config acl tls",
 }

@@ -14,6 +14,7 @@ from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import archives, possible_loss, states, stored_names
 from ..cluster import connection, local
+from ..documents.extension_rows import is_row_kind
 from ..documents.reading import KINDS, ResourceDocument
 from ..terminal import output, progress
 from ..terminal.sections import RestoreCommand
@@ -21,11 +22,14 @@ from ..terminal.sections import RestoreCommand
 if TYPE_CHECKING:
     from heroctl_core.recovery.planning.objects import ObjectSelector
 
+    from ..documents.plan import PlanStep
+
 
 @click.command(
     "restore-object",
     cls=RestoreCommand,
-    help="Restore individual objects from a backup. Select them as job/web or 'job/shop-*'. "
+    help="Restore individual objects from a backup. Select them as job/web or 'job/shop-*', "
+    "and the rows of an extension as ext-NAME/KEY. "
     "Patterns use `*`, `?` and `[abc]`, and `*` also matches a slash. Settings under heroctl/ need "
     "their exact names. Nothing is written if a pattern matches nothing or a permission is "
     "missing. "
@@ -38,7 +42,8 @@ if TYPE_CHECKING:
 @click.option(
     "--deleted",
     is_flag=True,
-    help="Restore only objects that no longer exist; without KIND/NAME, those of every kind.",
+    help="Restore only objects that no longer exist; without KIND/NAME, those of every kind, "
+    "including the rows of extensions.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask before restoring a pattern or --deleted.")
 @click.option("--dry-run", is_flag=True, help="Print the plan without changing anything.")
@@ -62,31 +67,31 @@ def restore_object(
     # Imported here so that the group's other commands, especially restore, start faster.
     from heroctl_core.recovery.planning.objects import ObjectSelector
 
-    from ..documents import applying
+    from ..documents import applying, restoring
 
     file, objects = _split_file_and_object_selectors(
         selection, (file, object_, *more), deleted=deleted
     )
     selectors = [ObjectSelector.parse(item) for item in objects]
-    documents = _load_selected_objects_from_archive(
+    documents, omitted = _load_selected_objects_from_archive(
         addr, file, selection, selectors, key_files, unencrypted=unencrypted
     )
     is_bulk = deleted or {f"{item.kind}/{item.name}" for item in documents} != set(objects)
     with connection.connect(addr) as client:
-        plan = applying.plan_missing_resource_creation if deleted else applying.plan_steps
-        steps = plan(client, documents)
+        steps = restoring.plan_restore(client, documents, only_deleted=deleted)
         writes = applying.select_write_steps(steps)
-        for step in writes if is_bulk else steps:
-            output.print_notice(str(step))
+        _print_plan(writes if is_bulk else steps, omitted)
+        restoring.validate_restore(client, steps)
         if is_bulk and writes:
-            applying.validate_plan(client, steps)
             output.confirm(f"restore {format_count(len(writes), 'object')}?", yes=yes or dry_run)
         applied = applying.ApplyResult()
         try:
             if not dry_run:
                 applying.confirm_unchanged(client, steps)
                 applying.execute_plan(client, steps, applied)
-        except HeroctlError:
+        except HeroctlError as error:
+            if error.reason == "conflict":
+                error.hint = "it was changed after the plan was made: repeat the command"
             if applied.rows:
                 output.warn(f"{len(applied.rows)} of {len(writes)} objects were restored")
             raise
@@ -108,6 +113,20 @@ def restore_object(
     )
 
 
+def _print_plan(steps: Sequence[PlanStep], omitted: Sequence[str]) -> None:
+    for step in steps:
+        output.print_notice(str(step))
+    tables = {step.kind for step in steps if is_row_kind(step.kind) and step.action != "unchanged"}
+    if tables:
+        output.print_prose(
+            f"the rows of {', '.join(sorted(tables))} are written as the backup has them, "
+            "without a call of apply",
+            err=True,
+        )
+    if omitted:
+        output.print_prose(f"--deleted leaves out: {', '.join(omitted)}", err=True)
+
+
 def _split_file_and_object_selectors(
     selection: states.StateOptions, arguments: Iterable[str | None], *, deleted: bool
 ) -> tuple[str | None, Sequence[str]]:
@@ -120,12 +139,17 @@ def _split_file_and_object_selectors(
         raise UsageError("KIND/NAME is missing", hint="see: heroctl snapshot restore-object --help")
     if selection.latest or selection.at is not None or selection.before is not None:
         # A FILE is followed by an object, so a single word is an object even if it is mistyped.
-        has_file = len(positional) > 1 and positional[0].partition("/")[0] not in KINDS
+        has_file = len(positional) > 1 and not _names_object(positional[0])
     else:
         has_file = len(positional) > (0 if deleted else 1)
     file = positional.pop(0) if has_file else None
     states.require_one_archive_source(file, selection)
     return file, list(dict.fromkeys(positional))
+
+
+def _names_object(argument: str) -> bool:
+    kind, slash, _ = argument.partition("/")
+    return kind in KINDS or (is_row_kind(kind) and bool(slash))
 
 
 def _load_selected_objects_from_archive(
@@ -136,13 +160,15 @@ def _load_selected_objects_from_archive(
     key_files: tuple[Path, ...],
     *,
     unencrypted: bool,
-) -> list[ResourceDocument]:
-    """Return the selected objects of the archive, or all of them if there are no selectors.
+) -> tuple[list[ResourceDocument], list[str]]:
+    """Return the selected objects of the archive, and descriptions of what was left out.
+
+    Without selectors, every object is selected that can be. Only then is anything left out.
 
     Raises CommandRejected not_found for a selector that matches nothing.
     """
     from heroctl_core.recovery.planning.content import open_diff_side  # This import is slow.
-    from heroctl_core.recovery.planning.objects import EVERY_OBJECT, select_documents
+    from heroctl_core.recovery.planning.objects import select_documents, select_every_kind
 
     from ..documents.applying import RESTORED_META
 
@@ -154,7 +180,10 @@ def _load_selected_objects_from_archive(
             chosen.path, keys, allow_unencrypted=unencrypted, file_keys=chosen.file_keys
         ) as archive,
     ):
-        selected = select_documents(open_diff_side(archive, keys), selectors or EVERY_OBJECT)
+        side = open_diff_side(archive, keys)
+        wanted, omitted = (selectors, []) if selectors else select_every_kind(side)
+        versions = {section.name: section.schema_version for section in archive.manifest.sections}
+        selected = select_documents(side, wanted, versions)
     source = file or chosen.name
     for selector in selectors:
         if not selected[selector]:
@@ -173,4 +202,4 @@ def _load_selected_objects_from_archive(
     for (kind, _), body in bodies.items():
         if kind == "policy":
             body["meta"] = RESTORED_META
-    return [ResourceDocument(source, kind, name, body) for (kind, name), body in bodies.items()]
+    return [ResourceDocument(source, *key, body) for key, body in bodies.items()], omitted

@@ -1,8 +1,8 @@
 """Plan and apply the changes that documents describe, atomically where the API allows it.
 
-Jobs, secrets, settings, nodes and routes are written in a transaction, conditional on the revisions
-that the plan saw. Policies, roles and tokens are written first, one at a time, because a
-transaction cannot contain them and a new token's secret appears only in its own response.
+Jobs, secrets, settings, nodes, routes and the rows of extensions are written in a transaction,
+conditional on what the plan saw. Policies, roles and tokens are written first, one at a time,
+because a transaction cannot contain them and a new token's secret appears only in its own response.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from ..cluster.job_status import RESTART_VARIABLE
 from ..cluster.rows import BatchReadResult, ProgressCallback, RowKey, ignore_progress, read_rows
 from . import checks, owned
 from .checks import write_document
+from .extension_rows import encode_body, estimate_row_bytes, is_row_kind, split_into_batches
 from .plan import PlanStep, plan_step, sort_by_dependency
 from .reading import ResourceDocument
 from .records import SetRecord, SetRecordUpdater
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 RESTORED_META: Final = {"restored": True}
 # The rows of one transaction span at most this many parts of the set's record.
 _RECORD_PARTS_PER_TRANSACTION: Final = 2
+_TRANSACTION_BYTES: Final = limits.ENTRY_BYTES - limits.KIB  # The rest is for the envelope.
 
 
 @dataclass(slots=True)
@@ -212,17 +214,20 @@ def execute_plan(
     """
     writes = select_write_steps(steps)
     updater = SetRecordUpdater(record, steps) if record else None
-    transactional = [step for step in writes if step.kind in TRANSACTIONAL_KINDS]
-    batch_size = limits.TRANSACTION_OPERATIONS - _RECORD_PARTS_PER_TRANSACTION * bool(updater)
+    batches = split_into_batches(
+        filter(_is_transactional, writes),
+        lambda step: estimate_row_bytes(step.document),
+        max_items=limits.TRANSACTION_OPERATIONS - _RECORD_PARTS_PER_TRANSACTION * bool(updater),
+        max_bytes=_TRANSACTION_BYTES,
+    )
     try:
         for step in writes:
-            if step.kind not in TRANSACTIONAL_KINDS:
+            if not _is_transactional(step):
                 _execute_single_plan_step(client, step, result)
                 if updater:
                     updater.mark_written([step], result.rows[step.kind, step.name])
                 on_progress(1)
-        for first in range(0, len(transactional), batch_size):
-            batch = transactional[first : first + batch_size]
+        for batch in batches:
             _execute_steps_in_transaction(client, batch, result, updater)
             on_progress(len(batch))
     except BaseException:
@@ -232,8 +237,13 @@ def execute_plan(
     _save_managed_resource_list(client, updater)
 
 
+def _is_transactional(step: PlanStep) -> bool:
+    return step.kind in TRANSACTIONAL_KINDS or is_row_kind(step.kind)
+
+
 def _execute_single_plan_step(client: Client, step: PlanStep, result: ApplyResult) -> None:
     """Apply one step outside a transaction."""
+    assert not isinstance(step.expect, str)  # Only the row of an extension has a digest.
     try:
         if step.document is None:
             result.add(step, TypedApi(client).select_kind(step.kind).delete(step.name, step.expect))
@@ -295,7 +305,7 @@ def _commit_transaction(client: Client, steps: Sequence[PlanStep]) -> WrittenJso
 
 def _build_transaction_operation(step: PlanStep) -> dict[str, Any]:
     action = "put" if step.document else "delete"
-    body = step.document.body if step.document else {}
+    body = encode_body(step.document) if step.document else {}
     return {**body, "action": action, "kind": step.kind, "name": step.name, "expect": step.expect}
 
 

@@ -20,6 +20,7 @@ from heroctl_core.released_messages import strip_location
 from ..cluster.rows import ProgressCallback, RowKey, ignore_progress
 from ..terminal import output
 from . import reading
+from .extension_rows import encode_body
 from .plan import PlanStep
 
 _MAX_ERRORS_SHOWN: Final = 20
@@ -128,7 +129,7 @@ def _find_rejected_steps_in_batch(
 def _build_validation_operation(step: PlanStep) -> dict[str, Any]:
     if step.document is None:
         return {"action": "delete", "kind": step.kind, "name": step.name}
-    return {**step.document.body, "action": "put"}
+    return {**encode_body(step.document), "action": "put"}
 
 
 def _build_referenced_resource_placeholders(

@@ -15,9 +15,11 @@ from typing import Any, Final, Literal
 from heroctl_core.base.clock import to_unix_ms
 from heroctl_core.base.json_text import diff_fields, is_same_json
 from heroctl_core.base.redaction import HIDDEN
+from heroctl_core.base.row_display import diff_rows
 from heroctl_core.base.text import from_base64
 
 from ..terminal.output import escape_to_single_line
+from .extension_rows import is_row_kind
 from .reading import KINDS, ResourceDocument
 
 Action = Literal["create", "change", "adopt", "delete", "keep", "unchanged"]
@@ -37,7 +39,7 @@ class PlanStep:
         kind: The resource's kind.
         name: The resource's name.
         expect: The revision seen when planning: 0 if the resource did not exist, and None if it
-            could not be read.
+            could not be read. The row of an extension has a digest instead of a revision.
         document: The document to write, if any.
         fields: The old and new value of each changed field, by path.
         reason: A human-readable explanation of the action.
@@ -46,7 +48,7 @@ class PlanStep:
     action: Action
     kind: str
     name: str
-    expect: int | None = None
+    expect: int | str | None = None
     document: ResourceDocument | None = None
     fields: Mapping[str, tuple[Any, Any]] = field(default_factory=dict)
     reason: str = ""
@@ -82,6 +84,8 @@ def plan_step(document: ResourceDocument, current: Mapping[str, Any] | None) -> 
     key = document.kind, document.name
     if current is None:
         return PlanStep("create", *key, 0, document)
+    if is_row_kind(document.kind):
+        return _plan_row_step(document, current)
     before = normalize_document(current)
     after = normalize_document(document.body)
     revision = current["meta"]["revision"]
@@ -90,6 +94,17 @@ def plan_step(document: ResourceDocument, current: Mapping[str, Any] | None) -> 
         return PlanStep("unchanged", *key, revision, document)
     fields = diff_fields(before, after, hidden=("value",) if document.kind == "secret" else ())
     return PlanStep("change", *key, revision, document, fields)
+
+
+def _plan_row_step(document: ResourceDocument, current: Mapping[str, Any]) -> PlanStep:
+    """Compare the bytes of a row, because its decoded value may hide a difference."""
+    key = document.kind, document.name
+    digest = current["meta"]["digest"]
+    old_row = from_base64(current["row"])
+    if old_row == document.body["row"]:
+        return PlanStep("unchanged", *key, digest, document)
+    fields = diff_rows(old_row, document.body["row"])
+    return PlanStep("change", *key, digest, document, fields, "" if fields else "its bytes differ")
 
 
 def _has_same_types(old: Any, new: Any) -> bool:
@@ -113,7 +128,7 @@ def sort_by_dependency(steps: list[PlanStep]) -> list[PlanStep]:
     """Sort steps so that referenced resources are written first and deleted last."""
     puts = [step for step in steps if step.action != "delete"]
     deletes = [step for step in steps if step.action == "delete"]
-    puts.sort(key=lambda step: KINDS.index(step.kind))
+    puts.sort(key=lambda step: len(KINDS) if is_row_kind(step.kind) else KINDS.index(step.kind))
     deletes.sort(key=lambda step: -KINDS.index(step.kind))
     return puts + deletes
 

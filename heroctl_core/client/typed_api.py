@@ -54,6 +54,8 @@ if TYPE_CHECKING:
     from ..responses.resources import (
         CheckJson,
         DecisionJson,
+        ExtensionJson,
+        ExtensionRowJson,
         IngressJson,
         JobJson,
         LockJson,
@@ -174,6 +176,12 @@ class TypedApi:
 
     def transact(self, operations: Operations) -> WrittenJson:
         return self._send("POST", "/v1/transaction", {"operations": operations})
+
+    def list_extensions(self) -> ItemsJson[ExtensionJson]:
+        return self._read("/v1/extensions")
+
+    def list_extension_rows(self, name: str, query: Query) -> PageJson[ExtensionRowJson]:
+        return self._read(build_path("extensions", name), query)
 
     def get_metrics(self, name: str, query: Query) -> PageJson[SeriesJson]:
         return self._read(build_path("metrics", name), query)

@@ -2,13 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from ...errors import UsageError
 from ...snapshot.diff import KIND_TABLES, DiffSide, build_document
+from ...state import saved_copy
+from ...state.extensions import PREFIX, TASKS, is_application_table, is_extension
+from ...state.permissions import TOKEN_PREFIX
 from ...values.permissions import compile_glob
+
+_OWN_SETTINGS_PREFIX: Final = "heroctl/"
+# The user data that no pattern selects, by its table and key prefix.
+_UNSELECTABLE: Final = {
+    ("acl", TOKEN_PREFIX): "tokens",
+    (TASKS, ""): "tasks",
+    ("metrics", ""): "metrics",
+    (KIND_TABLES["setting"][0], _OWN_SETTINGS_PREFIX): f"settings under {_OWN_SETTINGS_PREFIX}",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,10 +32,12 @@ class ObjectSelector:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse KIND/NAME. Raises UsageError."""
+        """Parse KIND/NAME or ext-NAME/KEY. Raises UsageError."""
         kind, _, name = text.partition("/")
-        if kind not in KIND_TABLES or not name:
-            hint = f"use KIND/NAME; the kinds are {', '.join(KIND_TABLES)}"
+        hint = f"use KIND/NAME; the kinds are {', '.join(KIND_TABLES)} and {PREFIX}NAME"
+        if is_extension(kind) and not is_application_table(kind):
+            raise UsageError(f"{kind} is a table of HeroCtl itself, not an extension", hint=hint)
+        if not (kind in KIND_TABLES or is_extension(kind)) or not name:
             raise UsageError(f"{text} is not a valid object name", hint=hint)
         return cls(kind, name)
 
@@ -35,31 +49,68 @@ class ObjectSelector:
         if self.name is not None and self.name in names:
             return [self.name]
         if self.kind == "setting":
-            names = [name for name in names if not name.startswith("heroctl/")]
+            names = [name for name in names if not name.startswith(_OWN_SETTINGS_PREFIX)]
         return sorted(names if self.name is None else filter(compile_glob(self.name), names))
 
 
-EVERY_OBJECT: Final = tuple(ObjectSelector(kind) for kind in KIND_TABLES)
+def select_every_kind(side: DiffSide) -> tuple[list[ObjectSelector], list[str]]:
+    """Return a selector for each kind, and descriptions of the user data that they leave out."""
+    tables = sorted(filter(is_application_table, side.kinds))
+    copies = [table for table in tables if _is_saved_copy(side, table)]
+    omitted = [
+        description
+        for (table, prefix), description in _UNSELECTABLE.items()
+        if table in side.kinds and any(key.startswith(prefix) for key, _ in side.rows(table))
+    ]
+    omitted += [f"the data of snapshot hooks {table.removeprefix(PREFIX)}" for table in copies]
+    kinds = [kind for kind in (*KIND_TABLES, *tables) if kind not in copies]
+    return [*map(ObjectSelector, kinds)], omitted
 
 
 def select_documents(
-    side: DiffSide, selectors: Sequence[ObjectSelector]
+    side: DiffSide, selectors: Sequence[ObjectSelector], versions: Mapping[str, int]
 ) -> dict[ObjectSelector, list[dict[str, Any]]]:
-    """Return the documents that each selector matches. Each kind is read once."""
-    rows = {
-        kind: dict(_list_rows(side, kind)) for kind in {selector.kind for selector in selectors}
-    }
+    """Return the documents that each selector matches.
+
+    The document of an extension's row has its bytes as `row`, and its table's entry in `versions`.
+
+    Raises:
+        UsageError: A selector names the data of snapshot hooks.
+    """
+    kinds = dict.fromkeys(selector.kind for selector in selectors)
+    for kind in filter(is_application_table, kinds):
+        if _is_saved_copy(side, kind):
+            raise UsageError(
+                f"{kind} is the data of snapshot hooks, whose rows cannot be restored one by one",
+                hint="restore the whole state; see: heroctl snapshot restore --help",
+            )
+    rows = {kind: dict(_list_rows(side, kind)) for kind in kinds}
+
+    def build(kind: str, name: str) -> dict[str, Any]:
+        if kind in KIND_TABLES:
+            return build_document(side, kind, name, rows[kind][name])
+        return {"kind": kind, "name": name, "row": rows[kind][name], "version": versions[kind]}
+
     return {
-        selector: [
-            build_document(side, selector.kind, name, rows[selector.kind][name])
-            for name in selector.select(rows[selector.kind])
-        ]
+        selector: [build(selector.kind, name) for name in selector.select(rows[selector.kind])]
         for selector in selectors
     }
 
 
+def _is_saved_copy(side: DiffSide, table: str) -> bool:
+    """Check whether a table holds the data of snapshot hooks. Others may use the same keys."""
+    is_saving = False
+    has_other_keys = False
+    for key, row in _list_rows(side, table):
+        if key == saved_copy.HEAD and saved_copy.decode_head(row) is not None:
+            return True
+        is_saving |= key == saved_copy.OUTDATED
+        has_other_keys |= key == saved_copy.HEAD or not saved_copy.is_copy_key(key)
+    return is_saving and not has_other_keys  # The first save has no head until it is complete.
+
+
 def _list_rows(side: DiffSide, kind: str) -> Iterator[tuple[str, bytes]]:
-    table, prefix = KIND_TABLES[kind]
+    table, prefix = KIND_TABLES.get(kind, (kind, ""))
     for key, row in side.rows(table) if table in side.kinds else ():
         if key.startswith(prefix):
             yield key.removeprefix(prefix), row

@@ -1,0 +1,63 @@
+"""Plan and check the restore of objects from a backup, among them the rows of extensions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from heroctl_core import Client, limits
+from heroctl_core.base.formatting import shell_quote
+from heroctl_core.errors import HeroctlError, Invalid, NotApplied
+
+from . import applying
+from .extension_rows import estimate_row_bytes, is_row_kind, split_into_batches
+from .plan import PlanStep
+from .reading import ResourceDocument
+
+# Rows are compared in batches, so that the cluster's copy of a table is never in memory at once.
+_BATCH_ROWS: Final = 1000
+_BATCH_BYTES: Final = 2 * limits.MIB
+
+
+def plan_restore(
+    client: Client, documents: Sequence[ResourceDocument], *, only_deleted: bool
+) -> list[PlanStep]:
+    """Compare the documents with the cluster, and return the steps in order, with rows last."""
+    plan = applying.plan_missing_resource_creation if only_deleted else applying.plan_steps
+    object_steps = plan(client, [each for each in documents if not is_row_kind(each.kind)])
+    rows = (each for each in documents if is_row_kind(each.kind))
+    row_steps = []
+    with _suggest_restore_without_rows(object_steps):
+        for batch in split_into_batches(
+            rows, estimate_row_bytes, max_items=_BATCH_ROWS, max_bytes=_BATCH_BYTES
+        ):
+            try:
+                row_steps += plan(client, batch)
+            except Invalid as error:  # The keys were once stored, so the node rejects their kind.
+                raise NotApplied(
+                    f"the node is too old to restore the rows of {batch[0].kind}",
+                    hint="upgrade every member",
+                ) from error
+    return [*object_steps, *row_steps]
+
+
+def validate_restore(client: Client, steps: Sequence[PlanStep]) -> None:
+    """Raise the error with which the cluster would refuse any of the steps. Nothing is written."""
+    object_steps = [step for step in steps if not is_row_kind(step.kind)]
+    applying.validate_plan(client, object_steps)
+    with _suggest_restore_without_rows(object_steps):
+        applying.validate_plan(client, [step for step in steps if is_row_kind(step.kind)])
+
+
+@contextmanager
+def _suggest_restore_without_rows(object_steps: Sequence[PlanStep]) -> Iterator[None]:
+    """If the rows cannot be restored, add to the error how to restore the other objects."""
+    try:
+        yield
+    except HeroctlError as error:
+        if kinds := dict.fromkeys(step.kind for step in applying.select_write_steps(object_steps)):
+            patterns = " ".join(shell_quote(f"{kind}/*") for kind in kinds)
+            advice = f"to restore the other objects now, select only them, for example: {patterns}"
+            error.hint = f"{error.hint}; {advice}" if error.hint else advice
+        raise
