@@ -75,12 +75,13 @@ _WRITES: Final = [
 ]
 _CHECKS: Final = [_build_operation_schema(k, "Check", "put", "delete") for k in _CHECK_KINDS]
 _READ: Final = closed(
-    {"action": choice("get"), "kind": choice(*DOCUMENTS), "name": NAME}, title="Named"
+    {"action": choice("get"), "kind": any_of(choice(*DOCUMENTS), row_operations.KIND), "name": str},
+    title="Named",
 )
 _Document = Annotated[Json, any_of(*DOCUMENTS.values(), RowDocumentJson)]
 _Writes = list[Annotated[Json, any_of(*_WRITES, row_operations.CALL, row_operations.PUT)]]
 _Checks = list[Annotated[Json, any_of(*_CHECKS, row_operations.PUT)]]
-_Reads = list[Annotated[Json, any_of(_READ, row_operations.GET)]]
+_Reads = list[Annotated[Json, _READ]]
 
 
 @cache

@@ -29,18 +29,16 @@ from .validation import compile_schema
 from .wire import ApiCall
 
 _DIGEST: Final = "[0-9a-f]{32}"
-_KIND: Final = Schema(str, pattern=f"^{PREFIX}[a-z0-9][a-z0-9-]*$", description="ext-NAME")
-_KEY: Final = Schema(str, description="the key of the row")
+KIND: Final = Schema(str, pattern=f"^{PREFIX}[a-z0-9][a-z0-9-]*$", description="ext-NAME")
 _EXPECT: Final = any_of(Schema(str, pattern=f"^{_DIGEST}$"), Schema(int, enum=[0]), type(None))
-GET: Final = closed({"action": choice("get"), "kind": _KIND, "name": _KEY}, title="NamedRow")
 CALL: Final = closed(
-    {"action": choice("call"), "kind": _KIND, "payload": Base64}, title="CallOperation"
+    {"action": choice("call"), "kind": KIND, "payload": Base64}, title="CallOperation"
 )
 PUT: Final = closed(
     {
         "action": choice("put"),
-        "kind": _KIND,
-        "name": _KEY,
+        "kind": KIND,
+        "name": Schema(str, description="the key of the row"),
         "row": Base64,
         "version": Schema(int, minimum=1, description="the extension's version that wrote the row"),
         "expect?": _EXPECT,
@@ -56,8 +54,6 @@ def read_row(
 ) -> dict[str, Any]:
     """Return the document of a row, or raise NotFound."""
     rows = node._get_rows(kind.removeprefix(PREFIX))
-    if type(key) is not str:
-        raise invalid_input(f"the key of a row of {kind} must be text")
     row = rows.get(key, consistency=consistency, actor=actor)
     if row is None or (digest := digest_row(row)) is None:
         raise CommandRejected("not_found", f"{kind} {key} does not exist")

@@ -227,10 +227,12 @@ def test_transaction_operations_describe_their_resource_fields(document: dict[st
     body = document["paths"]["/v1/transaction"]["post"]["requestBody"]["content"]
     operations = body["application/json"]["schema"]["properties"]["operations"]["items"]["anyOf"]
     described = {
-        item["properties"]["kind"]["const"]: set(item["properties"]) for item in operations
+        item["title"].removesuffix("Operation"): set(item["properties"]) for item in operations
     }
-    assert described["job"] >= {"action", "name", "expect", "spec", "labels"}
-    assert described["secret"] >= {"value", "metadata"} and "spec" not in described["secret"]
+    assert described["Job"] >= {"action", "name", "expect", "spec", "labels"}
+    assert described["Secret"] >= {"value", "metadata"} and "spec" not in described["Secret"]
+    assert described["Call"] == {"action", "kind", "payload"}
+    assert described["Row"] >= {"name", "row", "version", "expect"}
 
 
 def test_watch_events_are_described(served: ServedNode, document: dict[str, Any]) -> None:

@@ -169,7 +169,8 @@ def test_stale_attempt_runs_again_and_leaves_no_trace(
     called = a.call(b"add n")
     assert (called.revision, called.result, a.runs, len(raft.log)) == (2, b"2", 2, 3)
     records = raft.machine.audit.iter_newest_first()
-    assert [describe_action(*record[5:7]) for record in records] == [["call extension t"]] * 2
+    operations = [describe_action(*record[5:7]) for record in records]
+    assert operations == [["call extension t", "put ext-t n"]] * 2
     assert [change.value.row for change in take_changes(watch, 2)] == [b"1", b"2"]
 
 
