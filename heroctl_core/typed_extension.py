@@ -13,10 +13,12 @@ from functools import partial
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypedDict, Unpack, cast, overload
 
-from .base.codec import pack_canonical, unpack
+from .base.codec import pack_canonical, pack_hiding_key, pack_in_order, unpack, unpack_revealing_key
 from .base.model_loading import UnknownName
 from .base.plain_values import Converter, build_converter
-from .base.unknown_fields import CONVERSION_ERRORS, UnknownFields, has_named_fields
+from .base.quoting import quote
+from .base.unknown_fields import CONVERSION_ERRORS, FieldName, UnknownFields, has_named_fields
+from .base.unset_fields import UNSET_KEY
 from .base.version_prefix import add_version_prefix, split_version_prefix
 from .errors import Invalid, UnsupportedVersion, UsageError
 from .state.extensions import (
@@ -63,8 +65,31 @@ def _build_converters(command: Any, row: Any, result: Any, rules: CallRules) -> 
             build_converter(row, on_unknown="skip"),
             build_converter(result, on_unknown="skip"),
         )
-    build = partial(build_converter, is_init_only=rules is CallRules.RELEASE_0_6)
+    build = partial(build_converter, is_init_only=rules is CallRules.RELEASE_0_6, is_legacy=True)
     return _Converters(build(command), build(row), build(result))
+
+
+class _Codec(NamedTuple):
+    """The functions that convert the plain data of commands and of stored values in a call."""
+
+    serialize_command: Callable[[Any], bytes]
+    deserialize_command: Callable[[bytes], Any]
+    serialize: Callable[[Any], bytes]
+
+
+def _build_codec(
+    serialize: Callable[[Any], bytes], deserialize: Callable[[bytes], Any], rules: CallRules
+) -> _Codec:
+    if serialize is not pack_in_order:
+        return _Codec(serialize, deserialize, serialize)
+    if rules is not CallRules.CURRENT:
+        return _Codec(pack_canonical, unpack, pack_canonical)  # Those releases sorted every dict.
+    # A node of release 0.12.0 would refuse a command in which it sees this key.
+    return _Codec(
+        lambda plain: pack_hiding_key(plain, UNSET_KEY),
+        lambda data: unpack_revealing_key(data, UNSET_KEY),
+        pack_in_order,
+    )
 
 
 class TypedExtension(Extension, Generic[C, R, T]):
@@ -75,10 +100,12 @@ class TypedExtension(Extension, Generic[C, R, T]):
 
     A field with a default can be added to a dataclass or pydantic model of the rows or results
     without a new version. Code without the field ignores it, and keeps it when it changes the
-    row. A command with an unknown field is refused. A field that you remove from a class stays in
-    the rows, until they are deleted or a new version converts them to another class.
+    row, or else refuses the call. A command with an unknown field is refused. A field that you
+    remove from a class stays in the rows, until they are deleted or a new version converts them to
+    another class.
 
-    The keys of a declared dict can be str, int, an enum, UUID, date, datetime or Decimal.
+    The keys of a declared dict can be str, int, an enum, UUID, date, datetime or Decimal. Dicts
+    keep their order, and the unset fields of a command's pydantic models stay unset.
 
     Args:
         name: The name of the extension. Its table is called ext-NAME.
@@ -90,8 +117,7 @@ class TypedExtension(Extension, Generic[C, R, T]):
         row_type: The type of the rows, with the same choices.
         result_type: The type of the result in a Reply, with the same choices.
         serialize: The function that converts a command, row or result to bytes. It receives
-            dataclasses and models of the declared types as dicts. The default writes msgpack,
-            and sorts dicts by key.
+            dataclasses and models of the declared types as dicts. The default writes msgpack.
         deserialize: The inverse of `serialize`. It also decodes the payloads of callers, so
             pickle would let them execute code.
         version: The version of `apply` and of the stored format, starting at 1.
@@ -116,7 +142,7 @@ class TypedExtension(Extension, Generic[C, R, T]):
         command_type: TypeForm[C] = _ANY,
         row_type: TypeForm[R] = _ANY,
         result_type: TypeForm[T] = _ANY,
-        serialize: Callable[[Any], bytes] = pack_canonical,
+        serialize: Callable[[Any], bytes] = pack_in_order,
         deserialize: Callable[[bytes], Any] = unpack,
         version: int = 1,
         previous: TypedExtension[Any, Any, Any] | None = None,
@@ -143,19 +169,25 @@ class TypedExtension(Extension, Generic[C, R, T]):
         for argument, function in functions.items():
             if not callable(function) or inspect.iscoroutinefunction(function):
                 raise ValueError(f"extension {name}: {argument} is not a plain function")
-        if (serialize is pack_canonical) != (deserialize is unpack):
+        if (serialize is pack_in_order) != (deserialize is unpack):
             raise ValueError(f"extension {name}: pass both serialize and deserialize, or neither")
         try:
             types = (command_type, row_type, result_type)
             converters = {rules: _build_converters(*types, rules) for rules in CallRules}
+            # Skipping unknown fields in what was just encoded would hide a faulty codec.
+            exact = converters | {CallRules.CURRENT: _Converters(*map(build_converter, types))}
         except (TypeError, NameError, RecursionError) as error:
             raise ValueError(f"extension {name}: unsupported type: {error}") from None
         versions = {**(previous._versions if previous else {}), version: self}
+        codecs = {rules: _build_codec(serialize, deserialize, rules) for rules in CallRules}
         # Extension is frozen, so attributes cannot be assigned.
         vars(self).update(
             _functions=functions,
             _converters=converters[CallRules.CURRENT],
             _converters_by_rules=converters,
+            _exact_converters_by_rules=exact,
+            _codec=codecs[CallRules.CURRENT],
+            _codecs_by_rules=codecs,
             _has_row_fields=has_named_fields(row_type),
             _versions=versions,
         )
@@ -163,6 +195,9 @@ class TypedExtension(Extension, Generic[C, R, T]):
     _functions: dict[str, Any]
     _converters: _Converters
     _converters_by_rules: dict[CallRules, _Converters]
+    _exact_converters_by_rules: dict[CallRules, _Converters]  # They encode what `apply` returns.
+    _codec: _Codec
+    _codecs_by_rules: dict[CallRules, _Codec]
     _has_row_fields: bool  # Whether the rows have classes to which a field could be added.
     _versions: dict[int, TypedExtension[Any, Any, Any]]  # This definition and all earlier ones.
 
@@ -203,7 +238,9 @@ class TypedExtension(Extension, Generic[C, R, T]):
             Invalid: The command has the wrong type or cannot be serialized.
         """
         try:
-            return self._serialize(self._converters.command.dump(command))
+            return self._serialize(
+                self._converters.command.dump(command), self._codec.serialize_command
+            )
         except (TypeError, ValueError, AttributeError) as error:
             raise Invalid(f"extension {self.name} cannot store this command: {error}") from error
 
@@ -226,17 +263,22 @@ class TypedExtension(Extension, Generic[C, R, T]):
 
     def _deserialize(self, data: bytes, noun: str) -> tuple[TypedExtension[Any, Any, Any], Any]:
         """Return the definition that wrote a row or a result, and the plain value."""
+        writer, data = self._find_writer(data, noun)
+        return writer, writer._functions["deserialize"](data)
+
+    def _find_writer(self, data: bytes, noun: str) -> tuple[TypedExtension[Any, Any, Any], bytes]:
+        """Return the definition that wrote a row or a result, and the data without its prefix."""
         version, data = split_version_prefix(data)
         if (writer := self._versions.get(version)) is None:
             raise UnsupportedVersion(
                 f"version {version} of extension {self.name} wrote this {noun}, not {self.version}",
                 hint="upgrade this program",
             )
-        return writer, writer._functions["deserialize"](data)
+        return writer, data
 
-    def _serialize(self, plain: object) -> bytes:
+    def _serialize(self, plain: object, serialize: Callable[[Any], bytes]) -> bytes:
         """Return the bytes of a plain value, with the prefix of this version."""
-        data = self._functions["serialize"](plain)
+        data = serialize(plain)
         if type(data) is not bytes:
             raise TypeError(f"serialize returned {type(data).__name__}, not bytes")
         return add_version_prefix(self.version, data)
@@ -268,7 +310,7 @@ class TypedExtension(Extension, Generic[C, R, T]):
             )
         writer = self._versions[version]
         try:
-            plain = writer._functions["deserialize"](data)
+            plain = writer._codecs_by_rules[rules].deserialize_command(data)
             command = writer._converters_by_rules[rules].command.load(plain)
         except UnknownName as error:
             if rules is not CallRules.CURRENT:
@@ -290,10 +332,17 @@ class TypedExtension(Extension, Generic[C, R, T]):
         if isinstance(returned, Refusal):
             return returned
         values = returned.changes if isinstance(returned, Reply) else returned
-        changes = {key: decoded.encode_row(key, value) for key, value in values.items()}
+        changes = decoded.encode_rows(values)
         if (lost := decoded.find_lost_change(changes)) is not None:
             return Refusal(
                 "invalid", f"extension {self.name} changed row {lost} but did not return it"
+            )
+        if (field := decoded.find_lost_field(changes)) is not None:
+            return Refusal(
+                "conflict",
+                f"this call of extension {self.name} could lose the stored field "
+                f"{quote(field.name)}, which {field.owner.__name__} lacks on this node; repeat "
+                "the call on an upgraded node, or change the object in place instead of copying it",
             )
         if not isinstance(returned, Reply):
             return changes
@@ -315,9 +364,9 @@ class _DecodedRows(Mapping[str, R]):
         self._values: dict[str, tuple[R, str]] = {}  # Each value and its original description.
         self._unknown = UnknownFields()
         self._keeps_unknown = rules is CallRules.CURRENT and extension._has_row_fields
-        # Skipping unknown fields in what was just encoded would hide a faulty codec.
-        exact_rules = CallRules.RELEASE_0_7 if rules is CallRules.CURRENT else rules
-        self._exact_converters = extension._converters_by_rules[exact_rules]
+        self._upgraded: set[str] = set()  # The keys of rows that an older version wrote.
+        self._exact_converters = extension._exact_converters_by_rules[rules]
+        self._serialize = extension._codecs_by_rules[rules].serialize
 
     def __getitem__(self, key: str) -> R:
         if key in self._values:
@@ -330,11 +379,26 @@ class _DecodedRows(Mapping[str, R]):
             if writer is not self._extension:
                 value = self._extension._functions["upgrade"](value, writer.version)
                 dumped = None
-        except KeyError as error:  # Otherwise `get` would report that the row does not exist.
-            raise ValueError(f"row {key} cannot be decoded: {error!r}") from error
+        except UnsupportedVersion:
+            raise
+        except Exception as error:  # The user's classes and codec may raise anything.
+            # Older rules name the row only for a KeyError, which `get` would take for no row.
+            if self._rules is not CallRules.CURRENT and not isinstance(error, KeyError):
+                raise
+            cause = f"{type(error).__name__}: {error}"
+            raise ValueError(f"row {key} cannot be decoded: {cause}") from error
         if self._rules is not CallRules.RELEASE_0_6:
             self._values[key] = value, self._describe(value) if dumped is None else repr(dumped)
         return cast("R", value)
+
+    def __contains__(self, key: Any) -> bool:
+        """Check for a row without decoding it, so that a call can delete an undecodable one."""
+        if self._rules is not CallRules.CURRENT:
+            return super().__contains__(key)
+        if (row := self._rows.get(key)) is None:
+            return False
+        self._extension._find_writer(row, "row")  # An older version must not act on newer rows.
+        return True
 
     def _load(self, row: bytes) -> tuple[TypedExtension[Any, Any, Any], Any]:
         """Return the definition that wrote a row, and the row as that definition's type."""
@@ -355,23 +419,28 @@ class _DecodedRows(Mapping[str, R]):
             return None
         _, stored = writer._deserialize(row, "row")  # Loading may have changed the first copy.
         self._unknown.record(key, value, stored, dumped)
+        if writer is not self._extension:
+            self._upgraded.add(key)
         return dumped
 
     def _describe(self, value: R) -> str:
         """Return a text that covers every stored field, even one that the class's `repr` omits."""
         try:
-            return repr(self._extension._converters.row.dump(value))
+            return repr(self._exact_converters.row.dump(value))
         except (TypeError, ValueError, AttributeError):  # A row that cannot be stored can be read.
             return repr(value)
 
-    def encode_row(self, key: str, value: R | None) -> bytes | None:
-        """Encode the new value of a row, with the stored fields that its classes do not know."""
-        if value is None:
-            return None
-        if self._keeps_unknown and key not in self._values:
-            self._record_overwritten_row(key)
+    def encode_rows(self, values: Mapping[str, R | None]) -> dict[str, bytes | None]:
+        """Encode the new values of rows, with the stored fields that their classes do not know."""
+        if self._keeps_unknown:
+            for key, value in values.items():
+                if value is not None and key not in self._values:
+                    self._record_overwritten_row(key)
         converters = (self._exact_converters.row, self._extension._converters.row)
-        return self._encode(key, value, *converters, noun=f"row {key}")
+        return {
+            key: None if value is None else self._encode(key, value, *converters, noun=f"row {key}")
+            for key, value in values.items()
+        }
 
     def encode_result(self, value: object) -> bytes | None:
         """Encode the result of the call, with the unknown fields of the rows that it holds."""
@@ -394,19 +463,29 @@ class _DecodedRows(Mapping[str, R]):
         """Encode a row or a result and read it back, so that a faulty codec stores nothing."""
         extension = self._extension
         dumped = exact.dump(value)
-        data = extension._serialize(dumped)
+        data = extension._serialize(dumped, self._serialize)
         try:
             exact.load(extension._deserialize(data, noun)[1])
         except CONVERSION_ERRORS as error:
             raise ValueError(f"{noun} cannot be read back: {error}") from error
         if not self._unknown.names:
             return data
+        restored = self._unknown.restore(key, value, dumped, partial(self._read_back, lenient))
+        return extension._serialize(restored, self._serialize)
 
-        def read_back(plain: object) -> str:
-            _, stored = extension._deserialize(extension._serialize(plain), noun)
-            return repr(lenient.dump(lenient.load(stored)))
+    def _read_back(self, converter: Converter, plain: object) -> str:
+        """Return a text with the known fields that a reader would get if `plain` were stored."""
+        data = self._extension._serialize(plain, self._serialize)
+        return repr(converter.dump(converter.load(self._extension._deserialize(data, "row")[1])))
 
-        return extension._serialize(self._unknown.restore(key, value, dumped, read_back))
+    def find_lost_field(self, changes: Mapping[str, object]) -> FieldName | None:
+        """Return an unknown field that the encoded rows may have lost by copying its object."""
+        if not self._unknown.names:
+            return None
+        # No node could ever change a row whose leftover fields `upgrade` drops.
+        keys = [key for key in changes if key not in self._upgraded]
+        read_back = partial(self._read_back, self._extension._converters.row)
+        return self._unknown.find_lost_field(keys, read_back)
 
     def find_lost_change(self, changes: Mapping[str, object]) -> str | None:
         """Return the key of a row that was changed in place but is not among `changes`."""

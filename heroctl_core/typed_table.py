@@ -6,6 +6,8 @@ from collections.abc import Callable
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from .cache.contents import UndecodableRow
+from .errors import HeroctlError, UnsupportedVersion
 from .values.rows import CallResult
 
 C = TypeVar("C")  # The type of the commands.
@@ -20,6 +22,10 @@ if TYPE_CHECKING:
     T = typing_extensions.TypeVar("T", default=Any)  # The type of the results.
 else:
     T = TypeVar("T")
+
+
+def _describe(error: Exception) -> str:
+    return f"{type(error).__name__}: {error}"
 
 
 class _BoundTable(Generic[C, R, T]):
@@ -43,13 +49,37 @@ class _BoundTable(Generic[C, R, T]):
         return self._table.call_command(self._encode(command))
 
     def _decode(self, key: str, row: bytes) -> R:
-        value: R = self._extension.decode_row(row)
+        try:
+            value: R = self._extension.decode_row(row)
+        except UnsupportedVersion as error:
+            message = f"{self._extension.section}/{key}: {error.message}"
+            raise UnsupportedVersion(message, hint=error.hint) from None
+        except Exception as error:  # The user's classes and codec may raise anything.
+            raise HeroctlError(
+                f"row {self._extension.section}/{key} cannot be decoded: {_describe(error)}",
+                hint="deploy classes that accept it, or make a call that replaces or deletes it",
+            ) from error
         return value
+
+    def _decode_for_cache(self, key: str, row: bytes) -> R | UndecodableRow:
+        try:
+            return self._decode(key, row)
+        except HeroctlError as error:
+            return UndecodableRow(type(error), error.message, error.hint)
 
     def _decode_result(self, called: CallResult[Any]) -> CallResult[T]:
         if called._result is None:
             return called
-        return CallResult(called.revision, self._extension._decode_result(called._result))
+        try:
+            return CallResult(called.revision, self._extension._decode_result(called._result))
+        except UnsupportedVersion:
+            raise
+        except Exception as error:  # The user's classes and codec may raise anything.
+            raise HeroctlError(
+                f"the call of extension {self._extension.name} was applied at revision "
+                f"{called.revision}, but its result cannot be decoded: {_describe(error)}",
+                hint="do not repeat the call; give the caller and the nodes the same result class",
+            ) from error
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._extension.name}>"
@@ -75,6 +105,7 @@ class TypedTable(_BoundTable[C, R, T]):
             Denied: The caller does not have permission.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            HeroctlError: The call was applied, but its result cannot be decoded.
         """
         payload = self._encode(command)
         return self._decode_result(self._table.call(payload, request_id=request_id))
@@ -90,6 +121,7 @@ class TypedTable(_BoundTable[C, R, T]):
             Denied: The caller does not have permission.
             NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
             UnsupportedVersion: A newer version of the extension wrote the row.
+            HeroctlError: The row cannot be decoded.
         """
         row = self._table.get(key, consistency=consistency)
         return None if row is None else self._decode(key, row)
@@ -107,6 +139,7 @@ class TypedTable(_BoundTable[C, R, T]):
             Denied: The caller does not have permission.
             NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
             UnsupportedVersion: A newer version of the extension wrote one of the rows.
+            HeroctlError: One of the rows cannot be decoded. The message names it.
         """
         rows = self._table.list(prefix, consistency=consistency)
         return {row.name: self._decode(row.name, row.row) for row in rows}
@@ -123,14 +156,15 @@ class TypedTable(_BoundTable[C, R, T]):
 
         Returns:
             The cache. Its readers share the values, so do not change them. Close it when you are
-            done.
+            done. A row that cannot be decoded fails only the reads that include it, and is not
+            passed to `on_change`.
 
         Raises:
             Denied: The caller does not have permission.
             NotApplied: The cluster has no leader or no quorum.
-            UnsupportedVersion: A newer version of the extension wrote one of the rows.
+            UnsupportedVersion: The node has an older version of the extension than its table.
         """
-        cache: LocalCopy[R] = self._table._follow_decoded(self._decode, prefix, on_change)
+        cache: LocalCopy[R] = self._table._follow_decoded(self._decode_for_cache, prefix, on_change)
         return cache
 
 
@@ -154,6 +188,7 @@ class AsyncTypedTable(_BoundTable[C, R, T]):
             Denied: The caller does not have permission.
             NotApplied: The write had no effect. It is safe to retry.
             OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            HeroctlError: The call was applied, but its result cannot be decoded.
         """
         payload = self._encode(command)
         return self._decode_result(await self._table.call(payload, request_id=request_id))
@@ -169,6 +204,7 @@ class AsyncTypedTable(_BoundTable[C, R, T]):
             Denied: The caller does not have permission.
             NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
             UnsupportedVersion: A newer version of the extension wrote the row.
+            HeroctlError: The row cannot be decoded.
         """
         row = await self._table.get(key, consistency=consistency)
         return None if row is None else self._decode(key, row)
@@ -186,6 +222,7 @@ class AsyncTypedTable(_BoundTable[C, R, T]):
             Denied: The caller does not have permission.
             NotApplied: The read is linearizable, and the cluster has no leader or no quorum.
             UnsupportedVersion: A newer version of the extension wrote one of the rows.
+            HeroctlError: One of the rows cannot be decoded. The message names it.
         """
         rows = await self._table.list(prefix, consistency=consistency)
         return {row.name: self._decode(row.name, row.row) for row in rows}
@@ -202,14 +239,15 @@ class AsyncTypedTable(_BoundTable[C, R, T]):
 
         Returns:
             The cache. Its readers share the values, so do not change them. Close it when you are
-            done.
+            done. A row that cannot be decoded fails only the reads that include it, and is not
+            passed to `on_change`.
 
         Raises:
             Denied: The caller does not have permission.
             NotApplied: The cluster has no leader or no quorum.
-            UnsupportedVersion: A newer version of the extension wrote one of the rows.
+            UnsupportedVersion: The node has an older version of the extension than its table.
         """
         cache: AsyncLocalCopy[R] = await self._table._follow_decoded(
-            self._decode, prefix, on_change
+            self._decode_for_cache, prefix, on_change
         )
         return cache

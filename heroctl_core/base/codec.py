@@ -21,6 +21,7 @@ from .quoting import quote
 
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**63 - 1
+_CONTAINERS: Final = frozenset([dict, list])
 
 
 class NotCanonical(ValueError):
@@ -176,6 +177,107 @@ def _require_valid_unicode(text: str) -> str:
 def pack_canonical(value: object) -> bytes:
     """Encode an untrusted value as canonical msgpack, or raise NotCanonical."""
     return pack(canonicalize(value))
+
+
+def pack_in_order(value: object) -> bytes:
+    """Encode a value that `pack_canonical` accepts, but keep the order of its maps."""
+    if _is_plain(value, 0):
+        return pack(value)
+    canonicalize(value)  # It raises NotCanonical, unless the value only has other containers.
+    return msgpack.packb(value, use_bin_type=True, default=dict)  # type: ignore[no-any-return]
+
+
+def _is_plain(value: Any, depth: int) -> bool:
+    """Check quickly whether `pack` accepts a value, and `canonicalize` would only reorder it."""
+    kind = type(value)
+    if kind is dict:
+        for key, item in value.items():
+            if type(key) is not str or not (key.isascii() or _is_valid_unicode(key)):
+                return False
+            if not ((type(item) is str and item.isascii()) or _is_plain_part(item, depth)):
+                return False
+        return depth < limits.NESTING
+    if kind is list:
+        for item in value:
+            if not ((type(item) is str and item.isascii()) or _is_plain_part(item, depth)):
+                return False
+        return depth < limits.NESTING
+    return _is_plain_part(value, depth)
+
+
+def _is_plain_part(value: Any, depth: int) -> bool:
+    kind = type(value)
+    if kind is int:
+        return bool(_INT_MIN <= value <= _INT_MAX)
+    if kind is dict or kind is list:
+        return depth < limits.NESTING and _is_plain(value, depth + 1)
+    if kind is str:
+        return _is_valid_unicode(value)
+    if kind is float:
+        return math.isfinite(value)
+    return value is None or kind is bool or kind is bytes
+
+
+def _is_valid_unicode(text: str) -> bool:
+    try:
+        _require_valid_unicode(text)
+    except NotCanonical:
+        return False
+    return True
+
+
+def pack_hiding_key(value: object, key: str) -> bytes:
+    """Encode like `pack_in_order`, but so that `unpack` skips the entry `key` of each map.
+
+    The entry comes first, under the name of the map's next key. A decoder keeps only the last of
+    two entries with one name, whereas `unpack_revealing_key` returns both.
+    """
+    data = pack_in_order(value)
+    if key.encode() not in data:
+        return data
+    packer = msgpack.Packer(use_bin_type=True, default=dict, autoreset=False, buf_size=len(data))
+    _write_hiding_key(packer, value, key)
+    return packer.bytes()  # type: ignore[no-any-return]
+
+
+def _write_hiding_key(packer: Any, value: Any, hidden: str) -> None:
+    if type(value) is list:
+        packer.pack_array_header(len(value))
+        for item in value:
+            _write_hiding_key(packer, item, hidden)
+        return
+    if type(value) is not dict:
+        packer.pack(value)
+        return
+    others = value.copy()
+    entries = []
+    if hidden in value and len(value) > 1:
+        entry = [hidden, others.pop(hidden)]
+        entries.append((next(iter(others)), entry))
+    if _CONTAINERS.isdisjoint(map(type, others.values())):
+        packer.pack_map_pairs([*entries, *others.items()])
+        return
+    packer.pack_map_header(len(value))
+    for key, item in [*entries, *others.items()]:
+        packer.pack(key)
+        _write_hiding_key(packer, item, hidden)
+
+
+def unpack_revealing_key(data: bytes, key: str) -> Any:
+    """Decode like `unpack`, but with the entries that `pack_hiding_key` has hidden."""
+    if key.encode() not in data:
+        return unpack(data)
+
+    def build_map(entries: list[tuple[Any, Any]]) -> dict[Any, Any]:
+        result = dict(entries)
+        if len(result) < len(entries):
+            first = entries[0][1]
+            if type(first) is list and len(first) == 2 and first[0] == key:
+                result[key] = first[1]
+        return result
+
+    unpack(data)  # It reports malformed data.
+    return msgpack.unpackb(data, raw=False, strict_map_key=True, object_pairs_hook=build_map)
 
 
 # A pool of idle packers, because creating one takes as long as packing a row. Only one call uses a

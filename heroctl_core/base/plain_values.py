@@ -4,7 +4,7 @@ Pydantic models are recognized by their methods, so pydantic is not imported.
 
 The stored forms must stay readable. A time keeps its offset and its ZoneInfo. A set is a list, in
 the same order in every process. A union stores the name of its class. The keys of a dict are text,
-and can be declared as int, an enum, UUID, date, datetime or Decimal.
+and can be declared as int, an enum, UUID, date, datetime or Decimal. They keep their order.
 
 A dataclass field with `init=False` is stored unless the constructor gives it the same value. If it
 also has `compare=False`, it is not stored if it holds a set, a timedelta, a tuple of fixed length
@@ -20,23 +20,39 @@ from decimal import Decimal
 from enum import Enum, EnumType
 from functools import partial
 from types import NoneType, UnionType
-from typing import Any, Final, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Any,
+    Final,
+    Literal,
+    NamedTuple,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+from .default_factories import EMPTY_FACTORIES, DefaultFactory
 from .model_loading import (
     UnknownName,
     build_unknown_field_error,
+    check_aliases_are_read,
     dump_model,
+    load_model,
     load_refusing_unknown,
     load_skipping_unknown,
 )
+from .model_schema import inspect_model
 from .quoting import quote
 from .set_order import sort_set
 from .unknown_fields import has_named_fields, sort_dumped_sets
+from .unset_fields import omit_unset_fields
 
 # What loading does with a field missing from its class. With "by_class", a dataclass refuses it,
-# and a pydantic model follows its `extra` setting.
+# and a pydantic model follows its `extra` setting. Commands use "refuse", which also keeps unset
+# fields unset. Stored values use "skip", which also refuses to invent the values of missing fields.
 OnUnknown = Literal["skip", "refuse", "by_class"]
 
 
@@ -90,14 +106,20 @@ def build_converter(
     is_init_only: bool = False,
     on_unknown: OnUnknown = "by_class",
     is_basic: bool = False,
+    is_legacy: bool = False,
 ) -> Converter:
     """Build the converter for `annotation`, or raise TypeError if it is not supported.
 
     With `is_init_only`, the fields of a dataclass that have `init=False` are dropped. With
-    `is_basic`, only the types that release 0.8.0 can load are supported.
+    `is_basic`, only the types that release 0.8.0 can load are supported. With `is_legacy`, values
+    are converted exactly as up to release 0.12.0.
     """
     build = partial(
-        build_converter, is_init_only=is_init_only, on_unknown=on_unknown, is_basic=is_basic
+        build_converter,
+        is_init_only=is_init_only,
+        on_unknown=on_unknown,
+        is_basic=is_basic,
+        is_legacy=is_legacy,
     )
     kind = get_origin(annotation) or annotation
     arguments = get_args(annotation)
@@ -141,16 +163,18 @@ def build_converter(
     if isinstance(kind, EnumType):
         return Converter(lambda value: _require_instance(value, kind, kind).value, kind)
     if hasattr(kind, "model_validate"):
-        return _build_model_converter(kind, on_unknown, is_basic=is_basic)
+        return _build_model_converter(kind, on_unknown, is_basic=is_basic, is_legacy=is_legacy)
     if isinstance(kind, type) and is_dataclass(kind):
         return _build_dataclass_converter(kind, build, on_unknown, is_init_only=is_init_only)
-    if not is_basic and (converter := _build_further_converter(kind, arguments, build)):
+    if not is_basic and (
+        converter := _build_further_converter(kind, arguments, build, is_legacy=is_legacy)
+    ):
         return converter
     raise TypeError(f"{annotation!r} cannot be stored")
 
 
 def _build_further_converter(
-    kind: Any, arguments: tuple[Any, ...], build: Callable[[Any], Converter]
+    kind: Any, arguments: tuple[Any, ...], build: Callable[[Any], Converter], *, is_legacy: bool
 ) -> Converter | None:
     """Build the converter for a type that is not basic, or return None if it is not supported."""
     if kind is timedelta:
@@ -161,7 +185,8 @@ def _build_further_converter(
     if kind in (set, frozenset):
         return _build_set_converter(kind, build(arguments[0] if arguments else Any))
     if kind is dict and (key_type := _find_plain_key_type(arguments[0])):
-        return _build_keyed_converter(key_type, build(arguments[0]), build(arguments[1]))
+        key, item = map(build, arguments)
+        return _build_keyed_converter(key_type, key, item, is_legacy=is_legacy)
     return None
 
 
@@ -200,20 +225,40 @@ def _find_plain_key_type(annotation: Any) -> type | None:
     return None
 
 
-def _build_keyed_converter(key_type: type, key: Converter, item: Converter) -> Converter:
-    """Build the converter for a dict whose keys must become text, as JSON requires."""
+def _build_keyed_converter(
+    key_type: type, key: Converter, item: Converter, *, is_legacy: bool
+) -> Converter:
+    """Build the converter for a dict whose keys must become text, as JSON requires.
+
+    Up to release 0.12.0, integer keys were stored in the order of their text, and sorted when they
+    were loaded. A dict that really has that order, such as 10 before 2, is told apart from those by
+    a leading zero in its last key, which every release can read.
+    """
+    is_numeric = key_type is int and not is_legacy
 
     def dump(value: Any) -> dict[str, Any]:
-        return {str(key.dump(name)): item.dump(each) for name, each in value.items()}
+        plain = {str(key.dump(name)): item.dump(each) for name, each in value.items()}
+        if is_numeric and (names := list(plain)) == sorted(names) != sorted(names, key=int):
+            last, each = plain.popitem()
+            plain[last.zfill(len(last) + 1)] = each
+        return plain
 
     def load(plain: Any) -> dict[Any, Any]:
-        names = sorted(_require_instance(plain, dict, dict), key=key_type)  # 2 comes before 10.
+        names = list(_require_instance(plain, dict, dict))
+        if is_legacy or (is_numeric and _is_sorted_as_text(names)):
+            names.sort(key=key_type)
         return {key.load(key_type(name)): item.load(plain[name]) for name in names}
 
     return Converter(dump, load)
 
 
-def _build_model_converter(kind: Any, on_unknown: OnUnknown, *, is_basic: bool) -> Converter:
+def _is_sorted_as_text(numbers: list[Any]) -> bool:
+    return bool(numbers) and numbers == sorted(numbers) and numbers[-1] == str(int(numbers[-1]))
+
+
+def _build_model_converter(
+    kind: Any, on_unknown: OnUnknown, *, is_basic: bool, is_legacy: bool
+) -> Converter:
     classes: set[type] = set()
     _check_model_serializes_losslessly(kind, kind.__name__, classes)
     has_sets = any(issubclass(each, Set) for each in classes)
@@ -222,11 +267,17 @@ def _build_model_converter(kind: Any, on_unknown: OnUnknown, *, is_basic: bool) 
     loaders = {
         "skip": partial(load_skipping_unknown, kind),
         "refuse": partial(load_refusing_unknown, kind),
-        "by_class": kind.model_validate,
+        "by_class": kind.model_validate if is_legacy else partial(load_model, kind),
     }
 
     def dump(value: Any) -> Any:
         plain = dump_model(_require_exact_class(value, kind))
+        if not is_legacy:
+            schema = inspect_model(kind)
+            if schema.unread_field is not None:
+                check_aliases_are_read(kind, plain, schema.unread_field)
+            if on_unknown == "refuse" and schema.has_optional:
+                omit_unset_fields(schema, value, plain)
         return sort_dumped_sets(value, plain) if has_sets else plain
 
     return Converter(dump, loaders[on_unknown])
@@ -243,6 +294,15 @@ def _build_dataclass_converter(
     hints = get_type_hints(kind)
     parts = {item.name: build(hints[item.name]) for item in fields(kind) if item.init}
     assigned = {item.name: item for item in fields(kind) if not (item.init or is_init_only)}
+
+    factories = _find_default_factories(kind, hints, build) if on_unknown == "skip" else {}
+
+    def load_stored(plain: Any) -> Any:
+        value = load(plain)
+        for name, factory in factories.items():
+            if name not in plain:
+                factory.check_is_repeatable()
+        return value
 
     def load(plain: Any) -> Any:
         arguments = {}
@@ -273,7 +333,27 @@ def _build_dataclass_converter(
                         raise
         return plain
 
-    return Converter(dump, load)
+    return Converter(dump, load_stored if factories else load)
+
+
+def _find_default_factories(
+    kind: type, hints: dict[str, Any], build: Callable[..., Converter]
+) -> dict[str, DefaultFactory]:
+    """Return the factories of a dataclass's stored fields, unless they are known to be constant."""
+    factories = {}
+    for item in fields(kind):
+        # A dataclass of pydantic may have a Field as the default.
+        factory = getattr(item.default, "default_factory", item.default_factory)
+        is_derived = getattr(item.default, "default_factory_takes_validated_data", False)
+        if factory in (MISSING, None, *EMPTY_FACTORIES) or is_derived:
+            continue
+        if not (item.init or item.compare):
+            try:
+                build(hints[item.name], is_basic=True)
+            except (TypeError, NameError):  # The field is not part of the value, such as a lock.
+                continue
+        factories[item.name] = DefaultFactory(kind, item.name, cast("Any", factory))
+    return factories
 
 
 def _check_model_serializes_losslessly(annotation: Any, path: str, seen: set[type]) -> None:

@@ -13,6 +13,8 @@ An object that `apply` returns gets its unknown fields by these rules, also with
 - A copy or a new object gets those of the object of the same class under that key or field name.
 - In a list, tuple or set, it gets those of the equal item that it replaces, if the number of equal
   items stays the same. Items of a set that differ only in unknown fields appear as one.
+- If a call drops an object with unknown fields and writes a new one of its class, that may be a
+  changed copy. `find_lost_field` reports it, so that the call can be refused.
 - A field is dropped if it would change the value that is read back, as when a validator migrates
   it.
 
@@ -24,8 +26,9 @@ same `serialize`.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Set
+from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass, field, fields, is_dataclass
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
@@ -68,7 +71,7 @@ class LoadedObject:
         value: The object. This reference keeps its `id` from being reused.
         stored: The dict that it was loaded from.
         unknown: The items of `stored` that its class does not declare.
-        children: The objects, dicts and lists that it held, by field name or key.
+        children: The objects, dicts and lists that it held, by field name or Python key.
         items: For a list, its objects, dicts and lists, by the `repr` of their known fields.
         twins: For a set, the stored items that loading has merged into an equal one, likewise.
     """
@@ -76,9 +79,16 @@ class LoadedObject:
     value: Any
     stored: dict[str, Any] = field(default_factory=dict)
     unknown: dict[str, Any] = field(default_factory=dict)
-    children: dict[str, LoadedObject] = field(default_factory=dict)
+    children: dict[Any, LoadedObject] = field(default_factory=dict)
     items: dict[str, list[LoadedObject]] = field(default_factory=dict)
     twins: dict[str, list[Any]] = field(default_factory=dict)
+
+
+class _Source(NamedTuple):
+    """The plain data of a value, and its objects that have unknown fields."""
+
+    stored: Any
+    objects: list[LoadedObject]
 
 
 class UnknownFields:
@@ -96,13 +106,19 @@ class UnknownFields:
         self._by_id: dict[int, LoadedObject] = {}
         self._copies: dict[int, LoadedObject] = {}  # What each restored copy has replaced.
         self._complete_values: list[Any] = []  # They are searched only once a field is unknown.
+        self._incomplete: list[LoadedObject] = []  # Those of the value that is being recorded.
+        self._sources: dict[str, _Source] = {}
+        self._kept: set[int] = set()  # The loaded objects that a restored value continues.
+        self._new_classes: set[type] = set()  # The classes of restored objects without an origin.
 
     def record(self, key: str, value: Any, stored: Any, dumped: Any) -> None:
         """Remember the unknown fields of a value that was just loaded from `stored`."""
-        if _is_equal(stored, dumped):
+        if is_equal(stored, dumped):
             self._complete_values.append(value)
         else:
+            self._incomplete = []
             self._by_key[key] = self._record_part(value, stored, dumped, has_typed_dict=False)
+            self._sources[key] = _Source(stored, self._incomplete)
         # An object that moves here from a complete value must not pass for a copy of another one.
         while self.names and self._complete_values:
             for part in iterate_parts(self._complete_values.pop()):
@@ -141,12 +157,33 @@ class UnknownFields:
                 kept.add(name)
         return self._merge(value, dumped, replaced, kept)
 
+    def find_lost_field(
+        self, keys: Iterable[str], read_back: Callable[[Any], object]
+    ) -> FieldName | None:
+        """Return a field that the restored values may have lost by copying its object.
+
+        Args:
+            keys: The keys whose values have been replaced or deleted.
+            read_back: As for `restore`. A former field that a validator migrates is not lost.
+        """
+        for key in keys:
+            stored, objects = self._sources.get(key, _Source(None, []))
+            dropped: dict[FieldName, list[LoadedObject]] = defaultdict(list)
+            for each in objects:
+                if id(each) not in self._kept and type(each.value) in self._new_classes:
+                    for name in each.unknown:
+                        dropped[FieldName(type(each.value), name)].append(each)
+            for field_name, owners in dropped.items():
+                if _is_ignored(field_name.name, owners, stored, read_back):
+                    return field_name
+        return None
+
     def _record_part(
         self, value: Any, stored: Any, dumped: Any, *, has_typed_dict: bool
     ) -> LoadedObject | None:
         stored = _strip_class_name(value, stored)
         dumped = _strip_class_name(value, dumped)
-        value = _unwrap_root_model(value)
+        value = unwrap_root_model(value)
         items = _order_if_set(value)
         if isinstance(stored, list) and _is_dump_of_sequence(items, dumped):
             loaded = self._record_list(items, stored, dumped, has_typed_dict=has_typed_dict)
@@ -164,14 +201,17 @@ class UnknownFields:
                 if name not in dumped and name not in declared:
                     loaded.unknown[name] = each
                     self.names.setdefault(FieldName(type(value), name), []).append(loaded)
-        for name, part in _name_parts(value, dumped).items():
+        if loaded.unknown:
+            self._incomplete.append(loaded)
+        keys = _map_to_python_keys(value, dumped)
+        for name, part in name_parts(value, dumped).items():
             if layout is not None:
                 has_typed_dict = layout.attributes.get(name) in layout.typed_dict_attributes
             child = self._record_part(
                 part, stored.get(name), dumped[name], has_typed_dict=has_typed_dict
             )
             if child is not None:
-                loaded.children[name] = child
+                loaded.children[keys.get(name, name)] = child
         return loaded
 
     def _record_list(
@@ -189,7 +229,7 @@ class UnknownFields:
     ) -> Any:
         """Return a copy of `dumped` with those unknown fields of `value` that are in `names`."""
         content = _strip_class_name(value, dumped)
-        value = _order_if_set(_unwrap_root_model(value))
+        value = _order_if_set(unwrap_root_model(value))
         merged: Any
         if _is_dump_of_sequence(value, content):
             originals = self._match_copied_items(value, content, replaced)
@@ -201,9 +241,12 @@ class UnknownFields:
                 merged += [twin for item in content for twin in replaced.twins.get(repr(item), ())]
         elif isinstance(content, dict):
             loaded = self._find_origin(value, replaced)
+            self._kept.add(id(loaded))
             merged = dict(content)
-            for name, part in _name_parts(value, content).items():
-                merged[name] = self._merge(part, content[name], loaded.children.get(name), names)
+            keys = _map_to_python_keys(value, content)
+            for name, part in name_parts(value, content).items():
+                child = loaded.children.get(keys.get(name, name))
+                merged[name] = self._merge(part, content[name], child, names)
             for name, each in loaded.unknown.items():
                 if FieldName(type(value), name) in names:
                     merged.setdefault(name, each)
@@ -236,6 +279,7 @@ class UnknownFields:
         if replaced is not None and type(replaced.value) is type(value):
             self._copies[id(value)] = replaced
             return replaced
+        self._new_classes.add(type(value))
         return LoadedObject(value)
 
 
@@ -268,15 +312,38 @@ def iterate_parts(value: Any) -> Iterator[Any]:
 
 def sort_dumped_sets(value: Any, dumped: Any) -> Any:
     """Return what pydantic has dumped for `value`, with the same order of sets in every process."""
-    value = _unwrap_root_model(value)
+    value = unwrap_root_model(value)
     if isinstance(dumped, dict):
-        parts = _name_parts(value, dumped)
+        parts = name_parts(value, dumped)
         return dumped | {name: sort_dumped_sets(parts[name], dumped[name]) for name in parts}
     is_set = isinstance(value, _SETS)
     if not _is_dump_of_sequence(list(value) if is_set else value, dumped):
         return dumped
     items = list(map(sort_dumped_sets, value, dumped))
     return sorted(items, key=ascii) if is_set else items
+
+
+def _is_ignored(
+    name: str, owners: list[LoadedObject], stored: Any, read_back: Callable[[Any], object]
+) -> bool:
+    """Check whether `stored` loads as the same value, whatever its `owners` have under `name`."""
+    copies: dict[int, Any] = {}
+    changed = deepcopy(stored, copies)
+    for each in owners:
+        copies[id(each.stored)][name] = "another value"
+    try:
+        expected = read_back(stored)
+        # If loading is not repeatable, a difference says nothing about the field.
+        return read_back(changed) == expected or read_back(stored) != expected
+    except CONVERSION_ERRORS:
+        return False
+
+
+def _map_to_python_keys(value: Any, dumped: dict[str, Any]) -> dict[str, Any]:
+    """Return the keys that are not text by their stored form, which may depend on their order."""
+    if not isinstance(value, dict) or len(value) != len(dumped):
+        return {}
+    return {name: key for name, key in zip(dumped, value, strict=True) if not isinstance(key, str)}
 
 
 def _order_if_set(value: Any) -> Any:
@@ -338,7 +405,7 @@ def _has_typed_dict(annotation: Any) -> bool:
     return is_typed_dict or any(map(_has_typed_dict, get_args(annotation)))
 
 
-def _name_parts(value: Any, dumped: dict[str, Any]) -> dict[str, Any]:
+def name_parts(value: Any, dumped: dict[str, Any]) -> dict[str, Any]:
     """Return the fields of an object, or the values of a dict, by their keys in `dumped`."""
     if (layout := _get_layout(value)) is not None:
         names = [name for name in dumped if name in layout.attributes]
@@ -350,7 +417,8 @@ def _name_parts(value: Any, dumped: dict[str, Any]) -> dict[str, Any]:
     return dict(zip(dumped, value.values(), strict=True))  # Pydantic turns other keys into text.
 
 
-def _unwrap_root_model(value: Any) -> Any:
+def unwrap_root_model(value: Any) -> Any:
+    """Return what a RootModel holds, and any other value as it is."""
     while getattr(type(value), "__pydantic_root_model__", False):
         value = value.root
     return value
@@ -359,9 +427,9 @@ def _unwrap_root_model(value: Any) -> Any:
 def _strip_class_name(value: Any, plain: Any) -> Any:
     """Return `plain` without the class name that a union stores before the value."""
     name = type(value).__name__
-    if type(plain) is not list or len(plain) != 2 or not _is_equal(plain[0], name):
+    if type(plain) is not list or len(plain) != 2 or not is_equal(plain[0], name):
         return plain
-    is_first_item = isinstance(value, _SEQUENCES) and value and _is_equal(value[0], name)
+    is_first_item = isinstance(value, _SEQUENCES) and value and is_equal(value[0], name)
     return plain if is_first_item else plain[1]
 
 
@@ -416,10 +484,11 @@ def _has_same_values(stored: Any, dumped: Any) -> bool:
         return all(_has_same_values(stored[name], dumped[name]) for name in names)
     if isinstance(stored, list) and isinstance(dumped, list):
         return len(stored) == len(dumped) and all(map(_has_same_values, stored, dumped))
-    return _is_equal(stored, dumped)
+    return is_equal(stored, dumped)
 
 
-def _is_equal(first: Any, second: Any) -> bool:
+def is_equal(first: Any, second: Any) -> bool:
+    """Check whether two values are equal, even if their comparison has no truth value."""
     try:
         return bool(first == second)
     except (TypeError, ValueError):  # A custom codec may return arrays, which have no truth value.

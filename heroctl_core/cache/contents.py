@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from ..base.callbacks import log_callback_error
@@ -22,6 +23,22 @@ T = TypeVar("T")
 OnChange = Callable[[str, T | None], object]  # It receives a name and its new value, or None.
 
 log = logging.getLogger("heroctl.copies")
+
+
+@dataclass(frozen=True, slots=True)
+class UndecodableRow:
+    """What a cache holds for a row that it cannot decode, so that only reads of that row fail.
+
+    It keeps the parts of the error, because an exception would keep its frames and the row alive.
+    """
+
+    error_class: type[HeroctlError]
+    message: str
+    hint: str | None
+
+    def build_error(self) -> HeroctlError:
+        """Return the error for a read that includes this row."""
+        return self.error_class(self.message, hint=self.hint)
 
 
 class CacheContents(Generic[T]):
@@ -132,6 +149,9 @@ class CacheContents(Generic[T]):
         if self._on_change is None:
             return
         for name, value in changes:
+            if type(value) is UndecodableRow:  # None would report a deletion.
+                log.error("on_change is not called for %s, because it cannot be decoded", name)
+                continue
             try:
                 refuse_coroutine("on_change", self._on_change(name, value))
             except BaseException as error:  # noqa: BLE001 - it must not make the cache stale

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from ..base.quoting import quote
 from ..base.signatures import accepts_argument_count
 from ..errors import UsageError
 from ..values.rows import Setting, unwrap_setting
 from ..values.value import D
-from .contents import OnChange
+from .contents import OnChange, UndecodableRow
 from .follower import CacheSource, CacheUpdater
 
 T = TypeVar("T")
@@ -50,7 +50,10 @@ class CachedRows(Mapping[str, T]):
         self._follower.end(UsageError(f"this {self._noun} cache is closed"))
 
     def __getitem__(self, name: str) -> T:
-        return self._get_contents().rows[name]
+        value = self._get_contents().rows[name]
+        if type(value) is UndecodableRow:
+            raise cast("UndecodableRow", value).build_error()
+        return value
 
     def __contains__(self, name: object) -> bool:
         return name in self._get_contents().rows
@@ -90,11 +93,19 @@ class CachedRows(Mapping[str, T]):
 
     def items(self) -> ItemsView[str, T]:
         """Return a snapshot of the names and their rows."""
-        return self._get_contents().rows.copy().items()
+        return self._copy_decoded_rows().items()
 
     def values(self) -> ValuesView[T]:
         """Return a snapshot of the rows."""
-        return self._get_contents().rows.copy().values()
+        return self._copy_decoded_rows().values()
+
+    def _copy_decoded_rows(self) -> dict[str, T]:
+        """Return all rows, or raise for one that is undecodable. Skipping it would hide it."""
+        rows = self._get_contents().rows.copy()
+        if UndecodableRow in map(type, rows.values()):
+            first = next(row for row in rows.values() if isinstance(row, UndecodableRow))
+            raise first.build_error()
+        return rows
 
     @property
     def revision(self) -> int:

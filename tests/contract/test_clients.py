@@ -50,9 +50,11 @@ from tests.harness.polling import wait
 KINDS: Final = ("alone", "member", "client", "async client")
 
 
-def apply_flag(_: object, payload: bytes, __: object) -> dict[str, bytes] | Refusal:
-    """Store a flag for the payload `NAME=on` or `NAME=off`."""
+def apply_flag(_: object, payload: bytes, __: object) -> dict[str, bytes | None] | Refusal:
+    """Store a flag for the payload `NAME=on` or `NAME=off`, or delete it for `NAME=none`."""
     name, _, state = payload.decode().partition("=")
+    if state == "none":
+        return {name: None}
     return {name: state.encode()} if state in ("on", "off") else Refusal("invalid", "no flag")
 
 
@@ -660,6 +662,32 @@ def test_typed_table_converts_commands_and_rows(cp: Any) -> None:
     assert finish(table.call("dark=on")).revision > 0
     assert (finish(table.get("dark")), finish(table.get("none"))) == (True, None)
     assert finish(table.to_dict("da")) == {"dark": True}
+
+
+def test_undecodable_row_fails_only_the_reads_that_include_it(
+    cp: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    typed = TypedExtension(
+        "flags", lambda *_: {}, serialize=str.encode, deserialize={b"on": True}.__getitem__
+    )
+    is_async = isinstance(cp, BlockingAdapter)
+    table = BlockingAdapter(typed.bind(cp._inner), cp._loop) if is_async else typed.bind(cp)
+    seen: list[object] = []
+    table.call("new/a=on")
+    table.call("new/b=on")
+    with table.follow("new/", on_change=lambda *change: seen.append(change)) as cache:
+        cache.wait(table.call("new/b=off").revision, 60)
+        for read in (table.to_dict, lambda _: table.get("new/b"), lambda _: cache["new/b"]):
+            with pytest.raises(errors.HeroctlError, match="row ext-flags/new/b cannot be decoded"):
+                read("new/")
+        assert table.get("new/a") is cache.get("new/a") is True
+        assert table.to_dict("new/a") == {"new/a": True}
+        cache.wait(table.call("new/b=on").revision, 60)
+        assert dict(cache.items()) == table.to_dict("new/") == {"new/a": True, "new/b": True}
+    table.call("new/a=none")
+    table.call("new/b=none")
+    assert seen == [("new/b", True)]
+    assert "on_change is not called for new/b" in caplog.text
 
 
 def test_tokens_are_paged_by_name(cp: Any) -> None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import closing
 from copy import deepcopy
 from dataclasses import dataclass, field, make_dataclass, replace
 from itertools import count
@@ -23,10 +24,8 @@ from pydantic import (
 from pydantic.alias_generators import to_camel
 from typing_extensions import TypedDict
 
-from heroctl_core import CallStamp, Invalid, Reply, TypedExtension, TypedTable, limits
-from heroctl_core.base.codec import pack_canonical, unpack
-from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.crypto.sealed import Keyring
+from heroctl_core import CallStamp, Conflict, HeroctlError, Invalid, Reply, TypedExtension, limits
+from heroctl_core.base.codec import pack, pack_canonical, unpack
 from heroctl_core.state.call_effects import run_call
 from heroctl_core.state.commands import CallExtension, CommitEffects
 from heroctl_core.state.envelope import Envelope, encode, replace_command
@@ -34,45 +33,14 @@ from heroctl_core.state.extensions import CallRules, Extension, run_extension
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
 from heroctl_core.state.tables import Table
-from tests.harness.in_memory.replicator import InMemoryReplicator
+from tests.harness.in_memory.replicas import Replicas
 from tests.harness.work import count_calls
-
-Change = Callable[[Mapping[str, Any]], Any]
-
-
-class Replicas:
-    """Nodes that share one replicated state, and each register their own definition."""
-
-    def __init__(self) -> None:
-        self.replicator = InMemoryReplicator()
-        self.nodes: list[Any] = []
-
-    def bind(self, extension: TypedExtension[Any, Any]) -> TypedTable[Any, Any]:
-        self.replicator.machine.register([extension])
-        self.nodes.append(Catalogue(self.replicator, Keyring.create, extensions=[extension]))
-        table: TypedTable[Any, Any] = extension.bind(self.nodes[-1])
-        return table
-
-    def store(self, **rows: Any) -> None:
-        """Write plain data as a newer release does."""
-        self.change(Any, lambda _: rows)
-
-    def change(self, row_type: Any, change: Change, **options: Any) -> Any:
-        """Make one call on a node with this type of rows, and return its result."""
-        extension = TypedExtension("t", lambda rows, *_: change(rows), row_type=row_type, **options)
-        return self.bind(extension).call(None).result
-
-    def read(self, row_type: Any = Any) -> dict[str, Any]:
-        return self.bind(TypedExtension("t", lambda *_: {}, row_type=row_type)).to_dict()
 
 
 @pytest.fixture
 def replicas() -> Iterator[Replicas]:
-    replicas = Replicas()
-    yield replicas
-    for node in replicas.nodes:
-        node.calls.close()
-        node.watches.close(None)
+    with closing(Replicas()) as replicas:
+        yield replicas
 
 
 @dataclass
@@ -249,7 +217,9 @@ def test_nested_copies_are_matched_by_field_name_and_key(
         users = {"ann": copy_with(rows["a"].part["ann"], visits=2), "eve": kind(), "none": None}
         return {"a": copy_with(rows["a"], part=users)}
 
-    replicas.store(a={"part": {"ann": PAID, "bob": PAID, "none": PAID}, "owner": "x"})
+    replicas.store(
+        a={"part": {"ann": PAID, "bob": {"visits": 1}, "none": {"visits": 1}}, "owner": "x"}
+    )
     replicas.change(define_holder(holder, dict[str, kind | None]), visit)
     users = {"ann": PAID_AGAIN, "eve": {"visits": 0}, "none": None}
     assert replicas.read() == {"a": {"part": users, "owner": "x"}}
@@ -291,10 +261,38 @@ def test_deep_copy_keeps_the_fields_of_unchanged_list_items(
     assert replicas.read()["a"]["part"] == [*items, {"visits": 9}]
 
 
-def test_copy_of_one_of_several_equal_items_gets_no_fields(replicas: Replicas) -> None:
+def test_copy_of_one_of_several_equal_items_is_refused(replicas: Replicas) -> None:
     replicas.store(a=[{"visits": 1, "plan": "a"}, {"visits": 1, "plan": "b"}])
-    replicas.change(list[User], lambda rows: {"a": deepcopy(rows["a"])[1:]})
-    assert replicas.read() == {"a": [{"visits": 1}]}
+    with pytest.raises(Conflict, match="could lose the stored field 'plan'"):
+        replicas.change(list[User], lambda rows: {"a": deepcopy(rows["a"])[1:]})
+
+
+@pytest.mark.parametrize("kind", USERS)
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda rows, _: {"a": [copy_with(rows["a"][0], visits=2)]},
+        lambda rows, _: {"b": [copy_with(rows["a"][0])], "a": None},
+        lambda _, kind: {"b": [kind(visits=2)], "a": []},
+    ],
+    ids=["changed list item", "moved copy", "overwritten unread"],
+)
+def test_call_that_may_replace_an_object_by_its_copy_is_refused(
+    replicas: Replicas, kind: Any, change: Any
+) -> None:
+    replicas.store(a=[PAID])
+    with pytest.raises(Conflict, match=f"field 'plan', which {kind.__name__} lacks on this node"):
+        replicas.change(list[kind], lambda rows: change(rows, kind))
+    assert replicas.read() == {"a": [PAID]}
+
+
+def test_older_code_can_add_and_remove_objects_in_separate_calls(replicas: Replicas) -> None:
+    """After a rollback, no node knows the field."""
+    replicas.store(a=[PAID, PAID_AGAIN])
+    replicas.change(list[User], lambda rows: {"a": [*rows["a"], User(3)]})
+    replicas.change(list[User], lambda rows: {"a": rows["a"][1:]})
+    replicas.change(list[User], lambda rows: {"b": [User(len(rows["a"]))]})
+    assert replicas.read() == {"a": [PAID_AGAIN, {"visits": 3}], "b": [{"visits": 2}]}
 
 
 def test_new_item_gets_no_fields_from_an_equal_one_that_stays(replicas: Replicas) -> None:
@@ -386,7 +384,7 @@ def test_forbidding_union_loads_the_member_that_knows_most_fields(replicas: Repl
 
 def test_forbidding_model_still_refuses_a_wrong_value(replicas: Replicas) -> None:
     replicas.store(a={"visits": "many", "plan": "paid"})
-    with pytest.raises(ValueError, match="valid integer"):
+    with pytest.raises(HeroctlError, match="valid integer"):
         replicas.read(ForbiddingUser)
 
 
@@ -436,6 +434,18 @@ def test_former_field_is_dropped_and_does_not_undo_a_change(replicas: Replicas, 
     assert replicas.read() == {"ann": PAID_AGAIN}
 
 
+def test_copy_of_a_list_item_may_drop_its_former_field(replicas: Replicas) -> None:
+    replicas.store(a=[{"hits": 0}])
+    replicas.change(list[MigratingUser], lambda rows: {"a": [copy_with(rows["a"][0], visits=2)]})
+    assert replicas.read() == {"a": [{"visits": 2}]}
+
+
+def test_copy_keeps_its_fields_when_the_order_of_integer_keys_changes(replicas: Replicas) -> None:
+    replicas.store(a={"2": PAID})
+    replicas.change(dict[int, User], lambda _: {"a": {10: User(), 2: User(2)}})
+    assert replicas.read() == {"a": {"10": {"visits": 0}, "02": PAID_AGAIN}}
+
+
 def test_model_that_loads_differently_each_time_keeps_its_fields(replicas: Replicas) -> None:
     loads = count()
     replicas.store(a={"part": 0, "plan": "paid"})
@@ -464,7 +474,15 @@ def test_upgrade_that_reuses_an_object_keeps_its_fields(replicas: Replicas) -> N
     first = TypedExtension("t", lambda *_: {}, row_type=User)
     versions = {"version": 2, "previous": first, "upgrade": lambda user, _: [user]}
     replicas.change(list[User], dict, **versions)
-    assert replicas.replicator.machine.get("ext-t", "ann").endswith(pack_canonical([PAID]))
+    assert replicas.replicator.machine.get("ext-t", "ann").endswith(pack([PAID]))
+
+
+def test_upgrade_may_drop_unknown_fields(replicas: Replicas) -> None:
+    replicas.store(ann=[PAID])
+    first = TypedExtension("t", lambda *_: {}, row_type=list[User])
+    upgrade = {"upgrade": lambda users, _: [User(10 * user.visits) for user in users]}
+    replicas.change(list[User], dict, version=2, previous=first, **upgrade)
+    assert replicas.replicator.machine.get("ext-t", "ann").endswith(pack([{"visits": 10}]))
 
 
 @pytest.mark.parametrize("kind", USERS)
@@ -601,19 +619,23 @@ def test_fields_survive_in_tuples_sets_and_dicts_with_integer_keys(replicas: Rep
     def user(visits: int, plan: str) -> dict[str, Any]:
         return {"visits": visits, "plan": plan}
 
+    def remove_member(rows: Mapping[str, Any]) -> Any:
+        return {"a": replace(rows["a"], members=rows["a"].members - {FrozenUser(3)})}
+
     def change(rows: Mapping[str, Any]) -> Any:
         row = rows["a"]
         row.pair[1].visits += 1
-        members = row.members - {FrozenUser(3)} | {FrozenUser(0)}
+        members = row.members | {FrozenUser(0)}
         by_id = {1: User(), 10: row.by_id[10], 2: User(7)}
         return {"a": replace(row, members=members, by_id=by_id)}
 
     members = [user(3, "c"), user(2, "b"), user(1, "a"), user(2, "twin"), user(3, "removed twin")]
     by_id = {"2": user(2, "two"), "10": user(10, "ten")}
     replicas.store(a={"pair": [1, user(0, "paid")], "members": members, "by_id": by_id})
+    replicas.change(Collections, remove_member)
     replicas.change(Collections, change)
     assert replicas.read()["a"] == {
         "pair": [1, user(1, "paid")],
         "members": [{"visits": 0}, user(1, "a"), user(2, "b"), user(2, "twin")],
-        "by_id": {"1": {"visits": 0}, "2": user(7, "two"), "10": user(10, "ten")},
+        "by_id": {"1": {"visits": 0}, "10": user(10, "ten"), "02": user(7, "two")},
     }
