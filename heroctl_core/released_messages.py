@@ -99,6 +99,12 @@ def is_unknown_parameter(message: str, name: str) -> bool:
     return f"unknown query parameter {name!r}" in message
 
 
+def is_unknown_call_action(message: str) -> bool:
+    """Return whether a node up to release 0.12.0 refused a transaction because it has a call."""
+    pattern = f"{_OPERATION}action is 'call'; allowed: put, delete, expect"
+    return re.fullmatch(pattern, message) is not None
+
+
 def reports_stored_end(warning: str) -> bool:
     """Return whether a 0.6.0 node warns that the stored changes end before the requested time."""
     return warning.startswith("stored changes end at")

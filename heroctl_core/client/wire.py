@@ -27,7 +27,7 @@ from ..errors import (
     Unreachable,
     UsageError,
 )
-from ..released_messages import parse_unknown_route
+from ..released_messages import is_unknown_call_action, parse_unknown_route
 from ..state.names import find_name_error
 from .intermediaries import describe_response, is_from_node, parse_retry_after
 from .request_rules import BATCHABLE_WRITES, NODE_BOUND_REQUESTS, REPEATABLE_WRITES, URGENT_REQUESTS
@@ -345,6 +345,10 @@ def parse_error_response(head: ResponseHead, body: bytes) -> HeroctlError:
         if head.status != 429:
             raise ForeignResponse(head) from error
         problem = Overloaded(f"a proxy responded with {describe_response(head)}")
+    if is_unknown_call_action(problem.message):  # The request is valid, and works after an upgrade.
+        return NotApplied(
+            "the node is too old to run a call in a transaction", hint="upgrade every member"
+        )
     problem.http_status = head.status
     if isinstance(problem, NotApplied):
         problem.retry_after_s = parse_retry_after(head)

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from heroctl_core import Job, NotFound, parse_problem
+from heroctl_core import Job, NotApplied, NotFound, parse_problem
 from heroctl_core.backup.health.recovery_point import UNKNOWN_TEXT, RecoveryPoint
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.catalogue.access_control.authorization import Actor
+from heroctl_core.client.wire import parse_error_response
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.orchestration.scheduler.progress import _describe_replica
 from heroctl_core.released_messages import (
@@ -43,6 +45,14 @@ def test_unknown_route_is_recognized_whatever_the_message_says() -> None:
 def test_unknown_route_of_a_released_node_is_recognized(detail: str, route: str | None) -> None:
     """Nodes up to release 0.6.0 report it only in the message."""
     assert parse_problem({"reason": "not_found", "detail": detail})._unknown_route == route
+
+
+def test_call_in_a_transaction_on_a_released_node_is_not_applied() -> None:
+    """The same request succeeds after the upgrade, so it is not the caller's mistake."""
+    detail = "operation 2: action is 'call'; allowed: put, delete, expect"
+    body = json.dumps({"reason": "invalid", "detail": detail}).encode()
+    error = parse_error_response(Mock(status=422), body)
+    assert isinstance(error, NotApplied) and error.hint == "upgrade every member"
 
 
 def test_operation_number_is_split_from_a_rejection() -> None:
