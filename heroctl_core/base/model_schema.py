@@ -30,6 +30,7 @@ _CHILDREN: Final = (
     "choices",
     "fields",
 )
+_SEQUENCES: Final = (list, tuple, deque)
 _OBJECT_TYPES: Final = ("model", "dataclass", "definition-ref")
 # The schemas that accept the plain form of their values even if they are strict.
 _PLAIN_TYPES: Final = frozenset(
@@ -98,27 +99,28 @@ class ModelSchema:
 
     def list_objects(self, value: Any, plain: Any) -> list[tuple[Any, Any, ClassFields]]:
         """Return each model and dataclass in a value, with its part of `plain` or else None."""
-        if self.is_flat and type(plain) is dict and type(value) in self.classes:
-            return [(value, plain, self.classes[type(value)])]
-        objects = []
-        pending = [(value, plain)]
-        while pending:
-            value, plain = pending.pop()
-            if (found := self.classes.get(type(value))) is not None:
-                plain = plain if type(plain) is dict else None
-                objects.append((value, plain, found))
-                for attribute, key in found.nested.items():
-                    pending.append((getattr(value, attribute, None), plain and plain.get(key)))
-            elif isinstance(value, list | tuple | deque):
-                is_aligned = type(plain) is list and len(plain) == len(value)
-                pending += zip(value, plain if is_aligned else [None] * len(value), strict=True)
-            elif isinstance(value, dict):
-                parts = name_parts(value, plain) if type(plain) is dict else {}
-                pending += [(part, plain[key]) for key, part in parts.items()]
-                pending += [] if parts else [(part, None) for part in value.values()]
-            elif (root := unwrap_root_model(value)) is not value:
-                pending.append((root, plain))
+        objects: list[tuple[Any, Any, ClassFields]] = []
+        self._collect(value, plain, objects)
         return objects
+
+    def _collect(self, value: Any, plain: Any, objects: list[tuple[Any, Any, ClassFields]]) -> None:
+        if (found := self.classes.get(type(value))) is not None:
+            plain = plain if type(plain) is dict else None
+            objects.append((value, plain, found))
+            if found.nested:
+                for attribute, key in found.nested.items():
+                    part = plain.get(key) if plain else None
+                    self._collect(getattr(value, attribute, None), part, objects)
+        elif isinstance(value, _SEQUENCES):
+            is_aligned = type(plain) is list and len(plain) == len(value)
+            for index, item in enumerate(value):
+                self._collect(item, plain[index] if is_aligned else None, objects)
+        elif isinstance(value, dict):
+            parts = name_parts(value, plain) if type(plain) is dict else {}
+            for key, item in (parts or value).items():
+                self._collect(item, plain[key] if parts else None, objects)
+        elif (root := unwrap_root_model(value)) is not value:
+            self._collect(root, plain, objects)
 
 
 @lru_cache(maxsize=_CACHED_MODELS)

@@ -50,7 +50,7 @@ def _extract(plain: Any, unset: UnsetKeys) -> Any:
     if type(copy.get(UNSET_KEY)) is list:
         unset[id(copy)] = copy.pop(UNSET_KEY)
     for key, each in copy.items():
-        if type(each) in (dict, list):
+        if type(each) is dict or type(each) is list:
             copy[key] = _extract(each, unset)
     return copy
 
