@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from heroctl_core import Client, limits
@@ -18,6 +20,9 @@ from .reading import ResourceDocument
 # Rows are compared in batches, so that the cluster's copy of a table is never in memory at once.
 _BATCH_ROWS: Final = 1000
 _BATCH_BYTES: Final = 2 * limits.MIB
+# A plan keeps the old and new fields of this many bytes of rows. Those of all rows would be two
+# more copies of the table.
+_DETAILED_BYTES: Final = 8 * limits.MIB
 
 
 def plan_restore(
@@ -27,19 +32,34 @@ def plan_restore(
     plan = applying.plan_missing_resource_creation if only_deleted else applying.plan_steps
     object_steps = plan(client, [each for each in documents if not is_row_kind(each.kind)])
     rows = (each for each in documents if is_row_kind(each.kind))
-    row_steps = []
     with _suggest_restore_without_rows(object_steps):
-        for batch in split_into_batches(
-            rows, estimate_row_bytes, max_items=_BATCH_ROWS, max_bytes=_BATCH_BYTES
-        ):
-            try:
-                row_steps += plan(client, batch)
-            except Invalid as error:  # The keys were once stored, so the node rejects their kind.
-                raise NotApplied(
-                    f"the node is too old to restore the rows of {batch[0].kind}",
-                    hint="upgrade every member",
-                ) from error
-    return [*object_steps, *row_steps]
+        return [*object_steps, *_limit_details(_plan_rows(partial(plan, client), rows))]
+
+
+def _plan_rows(
+    plan: Callable[[list[ResourceDocument]], list[PlanStep]], rows: Iterable[ResourceDocument]
+) -> Iterator[PlanStep]:
+    for batch in split_into_batches(
+        rows, estimate_row_bytes, max_items=_BATCH_ROWS, max_bytes=_BATCH_BYTES
+    ):
+        try:
+            yield from plan(batch)
+        except Invalid as error:  # The keys were once stored, so the node rejects their kind.
+            raise NotApplied(
+                f"the node is too old to restore the rows of {batch[0].kind}",
+                hint="upgrade every member",
+            ) from error
+
+
+def _limit_details(steps: Iterable[PlanStep]) -> Iterator[PlanStep]:
+    detailed_bytes = 0
+    for step in steps:
+        if step.fields:
+            detailed_bytes += estimate_row_bytes(step.document)
+        if step.fields and detailed_bytes > _DETAILED_BYTES:
+            yield replace(step, fields={}, reason="snapshot diff shows its fields")
+        else:
+            yield step
 
 
 def validate_restore(client: Client, steps: Sequence[PlanStep]) -> None:

@@ -64,6 +64,7 @@ RUNS: Final = {
     "repository": SmallRun(),
     "requested": SmallRun(),
     "restore": SmallRun(f"--rounds 1 --baseline {BASELINE}"),
+    "rows": SmallRun(),
     "scheduler": SmallRun(),
     "script": SmallRun("--large"),
     # The other parts of `sizes` have their own tests.

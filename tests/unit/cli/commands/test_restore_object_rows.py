@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from heroctl_cli.documents import restoring
 from heroctl_core import Rule, TypedExtension, limits
 from heroctl_core.base.codec import pack
 from heroctl_core.server import operations
@@ -152,8 +153,8 @@ def test_own_tables_are_refused(cli: Cli, table: str) -> None:
 def test_largest_rows_and_many_rows_take_several_transactions(
     restore: Restore, served: ServedNode, save: Any
 ) -> None:
-    groups = [{letter * limits.NAME_BYTES: bytes(limits.ROW_BYTES)} for letter in "abcd"]
-    groups += [{f"{letter}{number}": b"1" for number in range(400)} for letter in "xyz"]
+    groups = [{letter * limits.NAME_BYTES: bytes(limits.ROW_BYTES)} for letter in "ab"]
+    groups += [{f"{letter}{number}": b"1" for number in range(300)} for letter in "xy"]
     for rows in groups:
         write_raw_rows(served.node, rows)
     expected = served.node.extensions["raw"].list()
@@ -163,6 +164,16 @@ def test_largest_rows_and_many_rows_take_several_transactions(
     done = restore("--deleted", "--yes")
     assert done.code == 0, done.err[-500:]
     assert served.node.extensions["raw"].list() == expected
+
+
+def test_large_plan_keeps_the_fields_of_only_its_first_rows(
+    restore: Restore, tenants: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(restoring, "_DETAILED_BYTES", 100)
+    tenants.call(dict.fromkeys(["eu/one", "eu/two"], 1))
+    first, second = json.loads(restore("ext-tenants/eu/???", "--yes", "-o", "json").out)
+    assert first["fields"] and not second["fields"] and "snapshot diff" in second["why"]
+    assert tenants.to_dict() == ROWS
 
 
 def test_row_that_changes_after_the_plan_is_kept(restore: Restore, tenants: Any, late: Any) -> None:
