@@ -78,10 +78,10 @@ def restore_object(
     )
     is_bulk = deleted or {f"{item.kind}/{item.name}" for item in documents} != set(objects)
     with connection.connect(addr) as client:
-        steps = restoring.plan_restore(client, documents, only_deleted=deleted)
+        steps = restoring.plan_restore(client, documents, objects, only_deleted=deleted)
         writes = applying.select_write_steps(steps)
         _print_plan(writes if is_bulk else steps, omitted)
-        restoring.validate_restore(client, steps)
+        restoring.validate_restore(client, steps, objects)
         if is_bulk and writes:
             output.confirm(f"restore {format_count(len(writes), 'object')}?", yes=yes or dry_run)
         applied = applying.ApplyResult()

@@ -26,13 +26,17 @@ _DETAILED_BYTES: Final = 8 * limits.MIB
 
 
 def plan_restore(
-    client: Client, documents: Sequence[ResourceDocument], *, only_deleted: bool
+    client: Client,
+    documents: Sequence[ResourceDocument],
+    selectors: Sequence[str],
+    *,
+    only_deleted: bool,
 ) -> list[PlanStep]:
     """Compare the documents with the cluster, and return the steps in order, with rows last."""
     plan = applying.plan_missing_resource_creation if only_deleted else applying.plan_steps
     object_steps = plan(client, [each for each in documents if not is_row_kind(each.kind)])
     rows = (each for each in documents if is_row_kind(each.kind))
-    with _suggest_restore_without_rows(object_steps):
+    with _suggest_restore_without_rows(object_steps, selectors):
         return [*object_steps, *_limit_details(_plan_rows(partial(plan, client), rows))]
 
 
@@ -62,22 +66,28 @@ def _limit_details(steps: Iterable[PlanStep]) -> Iterator[PlanStep]:
             yield step
 
 
-def validate_restore(client: Client, steps: Sequence[PlanStep]) -> None:
+def validate_restore(client: Client, steps: Sequence[PlanStep], selectors: Sequence[str]) -> None:
     """Raise the error with which the cluster would refuse any of the steps. Nothing is written."""
     object_steps = [step for step in steps if not is_row_kind(step.kind)]
     applying.validate_plan(client, object_steps)
-    with _suggest_restore_without_rows(object_steps):
+    with _suggest_restore_without_rows(object_steps, selectors):
         applying.validate_plan(client, [step for step in steps if is_row_kind(step.kind)])
 
 
 @contextmanager
-def _suggest_restore_without_rows(object_steps: Sequence[PlanStep]) -> Iterator[None]:
-    """If the rows cannot be restored, add to the error how to restore the other objects."""
+def _suggest_restore_without_rows(
+    object_steps: Sequence[PlanStep], selectors: Sequence[str]
+) -> Iterator[None]:
+    """If the rows cannot be restored, add to the error how to restore the other objects.
+
+    `selectors` are the user's names and patterns. The advice must never select more than they do.
+    """
     try:
         yield
     except HeroctlError as error:
-        if kinds := dict.fromkeys(step.kind for step in applying.select_write_steps(object_steps)):
-            patterns = " ".join(shell_quote(f"{kind}/*") for kind in kinds)
-            advice = f"to restore the other objects now, select only them, for example: {patterns}"
+        if writes := applying.select_write_steps(object_steps):
+            wanted = selectors or dict.fromkeys(f"{step.kind}/*" for step in writes)
+            words = " ".join(shell_quote(word) for word in wanted if not is_row_kind(word))
+            advice = f"to restore the other objects now, repeat the command with only: {words}"
             error.hint = f"{error.hint}; {advice}" if error.hint else advice
         raise

@@ -69,12 +69,13 @@ def check_only_the_other_objects_can_be_restored(
     restore: Restore, served: ServedNode, code: int, message: str
 ) -> None:
     revision = served.node.revision
-    for words in (("--deleted", "--dry-run"), ("policy/acme", "ext-tenants/acme")):
-        assert restore(*words).code == code
+    assert restore("--deleted", "--dry-run").code == code
+    named = restore("policy/acme", "ext-tenants/acme")
+    assert named.code == code and named.err.endswith("with only: policy/acme\n")
     refused = restore("--deleted", "--yes")
     assert refused.code == code and message in refused.err
     assert served.node.revision == revision
-    done = restore("--deleted", "--yes", *shlex.split(refused.err.rpartition("example:")[2]))
+    done = restore("--deleted", "--yes", *shlex.split(refused.err.rpartition("with only:")[2]))
     assert done.code == 0, done.err
     assert served.node.secrets.get("acme/key") and served.node.acl.policies.get("acme")
 
