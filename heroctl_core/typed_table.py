@@ -43,6 +43,9 @@ class _BoundTable(Generic[C, R, T]):
         Args:
             command: The command to pass to `apply`.
 
+        Returns:
+            The part to pass to `transaction`.
+
         Raises:
             Invalid: The command cannot be serialized.
         """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import MISSING, fields, is_dataclass
 from functools import partial
 from types import BuiltinFunctionType, FunctionType, MethodType
@@ -71,8 +72,10 @@ def _iterate_references(value: Any) -> Iterator[object]:
     elif isinstance(value, MethodType):
         yield value.__func__
     elif isinstance(value, FunctionType):
-        referenced = [value.__globals__.get(name) for name in value.__code__.co_names]
-        yield from referenced + [cell.cell_contents for cell in value.__closure__ or ()]
+        yield from map(value.__globals__.get, value.__code__.co_names)
+        for cell in value.__closure__ or ():
+            with suppress(ValueError):  # The variable has no value yet.
+                yield cell.cell_contents
     elif isinstance(value, type):
         declared = [*getattr(value, "__pydantic_fields__", {}).values()]
         declared += fields(value) if is_dataclass(value) else ()
