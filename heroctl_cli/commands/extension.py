@@ -56,8 +56,8 @@ def _list_extensions_or_rows(addr: str | None, table: str | None, prefix: str) -
 
 @click.command(
     "get",
-    help="Print one row: its bytes in base64 as `row`, its `value` if it is msgpack, and its "
-    "`text` if it is printable UTF-8.",
+    help="Print one row. `row` has its bytes in base64. It also has a `value` if they are "
+    "msgpack, and a `text` if they are printable UTF-8.",
 )
 @click.argument("row_name", metavar="ext-NAME/KEY")
 @connection.add_read_options
