@@ -38,6 +38,7 @@ RUNS: Final = {
     "agent": SmallRun(),
     "backup": SmallRun(),
     "backup_run": SmallRun(),
+    "call_cost": SmallRun(),
     "calls": SmallRun("--seconds 1"),
     "clients": SmallRun(),
     "container": SmallRun("--skip recovery", omitted="recovery"),
