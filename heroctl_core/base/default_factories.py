@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dis
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -72,7 +73,9 @@ def _iterate_references(value: Any) -> Iterator[object]:
     elif isinstance(value, MethodType):
         yield value.__func__
     elif isinstance(value, FunctionType):
-        yield from map(value.__globals__.get, value.__code__.co_names)
+        for instruction in dis.get_instructions(value):
+            if instruction.opname == "LOAD_GLOBAL":  # `co_names` also has the names of attributes.
+                yield value.__globals__.get(instruction.argval)
         for cell in value.__closure__ or ():
             with suppress(ValueError):  # The variable has no value yet.
                 yield cell.cell_contents
