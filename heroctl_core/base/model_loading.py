@@ -15,7 +15,12 @@ from typing import Any, Final, NamedTuple
 from .model_schema import ModelSchema, inspect_model
 from .quoting import quote
 from .unknown_fields import CONVERSION_ERRORS, LoadedObject, UnknownFields, is_equal
-from .unset_fields import extract_unset_keys, mark_fields_unset
+from .unset_fields import (
+    extract_unset_keys,
+    list_unset_fields,
+    mark_fields_unset,
+    omit_unset_fields,
+)
 
 _EXTRA_FIELD_ERRORS: Final = ("extra_forbidden", "unexpected_keyword_argument")
 
@@ -55,6 +60,22 @@ def check_aliases_are_read(model: Any, plain: Any, field: str) -> None:
         f"{field} cannot be read back, because it is written and read under different names; "
         "give it one `alias`, or accept both names with AliasChoices"
     )
+
+
+def keep_fields_unset(schema: ModelSchema, value: Any, dumped: Any) -> Any:
+    """Return the plain data of a command from its dump, which is changed in place."""
+    omit_unset_fields(schema, value, dumped)
+    if not schema.has_functions:
+        return dumped
+    # A validator may notice an omission, and a serializer may have moved the objects.
+    complete = dump_model(value)
+    with suppress(*CONVERSION_ERRORS):
+        plain, _ = extract_unset_keys(schema, deepcopy(dumped))
+        loaded = load_model(type(value), plain)
+        if loaded == value or dump_model(loaded) == complete:  # Equal sets may be dumped unequally.
+            return dumped
+    list_unset_fields(complete, value.model_dump(mode="json", by_alias=True, exclude_unset=True))
+    return complete
 
 
 def load_model(model: Any, plain: Any) -> Any:

@@ -86,6 +86,7 @@ class ModelSchema:
         is_strict: Whether a part refuses the plain form of its own value, unless it reads JSON.
         has_optional: Whether any class has `optional` fields.
         has_generated: Whether any class has `generated` fields.
+        has_functions: Whether a part has a validator or a serializer.
         is_flat: Whether the model holds no further models or dataclasses.
         unread_field: A field that is dumped under a name that loading does not look for.
     """
@@ -94,6 +95,7 @@ class ModelSchema:
     is_strict: bool = False
     has_optional: bool = False
     has_generated: bool = False
+    has_functions: bool = False
     is_flat: bool = False
     unread_field: str | None = None
 
@@ -156,6 +158,7 @@ class _SchemaReader:
             self.summary.is_strict |= kind not in _PLAIN_TYPES or not has_text_keys
         elif schema.get("keys_schema", {}).get("strict") or _is_strict_dataclass(schema):
             self.summary.is_strict = True
+        self.summary.has_functions |= "function" in schema or "serialization" in schema
         if kind == "definition-ref":
             reference = schema["schema_ref"]
             if (reference, is_in_union) not in self._visited:

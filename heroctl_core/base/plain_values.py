@@ -40,6 +40,7 @@ from .model_loading import (
     build_unknown_field_error,
     check_aliases_are_read,
     dump_model,
+    keep_fields_unset,
     load_model,
     load_refusing_unknown,
     load_skipping_unknown,
@@ -48,7 +49,6 @@ from .model_schema import inspect_model
 from .quoting import quote
 from .set_order import sort_set
 from .unknown_fields import has_named_fields, sort_dumped_sets
-from .unset_fields import omit_unset_fields
 
 # What loading does with a field missing from its class. With "by_class", a dataclass refuses it,
 # and a pydantic model follows its `extra` setting. Commands use "refuse", which also keeps unset
@@ -277,7 +277,7 @@ def _build_model_converter(
             if schema.unread_field is not None:
                 check_aliases_are_read(kind, plain, schema.unread_field)
             if on_unknown == "refuse" and schema.has_optional:
-                omit_unset_fields(schema, value, plain)
+                plain = keep_fields_unset(schema, value, plain)
         return sort_dumped_sets(value, plain) if has_sets else plain
 
     return Converter(dump, loaders[on_unknown])

@@ -33,6 +33,19 @@ def omit_unset_fields(schema: ModelSchema, value: Any, dumped: Any) -> None:
                 plain.setdefault(UNSET_KEY, []).append(key)
 
 
+def list_unset_fields(dumped: Any, only_set: Any) -> None:
+    """List as unset each field of `dumped` that the dump with `exclude_unset` does not have."""
+    if type(dumped) is list and type(only_set) is list:
+        for item, counterpart in zip(dumped, only_set, strict=False):
+            list_unset_fields(item, counterpart)
+    elif type(dumped) is dict and type(only_set) is dict:
+        for key in list(dumped):
+            if key in only_set:
+                list_unset_fields(dumped[key], only_set[key])
+            else:
+                dumped.setdefault(UNSET_KEY, []).append(key)
+
+
 def extract_unset_keys(schema: ModelSchema, plain: Any) -> tuple[Any, UnsetKeys]:
     """Return `plain` without its lists of unset fields, and those lists. It is not changed."""
     unset: UnsetKeys = {}

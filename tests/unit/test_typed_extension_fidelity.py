@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import random
 import time
 from collections import OrderedDict
@@ -17,7 +18,7 @@ from uuid import UUID, uuid4
 
 import pydantic
 import pytest
-from pydantic import BaseModel, Field, RootModel, create_model, model_validator
+from pydantic import BaseModel, Field, RootModel, create_model, field_serializer, model_validator
 
 from heroctl_core import CallStamp, HeroctlError, Invalid, Reply, TypedExtension
 from heroctl_core.base.codec import NotCanonical, pack, pack_canonical, pack_in_order, unpack
@@ -102,6 +103,35 @@ class Move(BaseModel):
 
 def test_subclass_does_not_get_the_defaults_of_its_declared_base() -> None:
     assert deliver(Move, encode(Move(to=Abroad())))[0].to.code == "XX"
+
+
+class Route(BaseModel):
+    stops: list[Address]
+
+    @field_serializer("stops")
+    def sort_stops(self, stops: list[Address]) -> list[Address]:
+        return sorted(stops, key=lambda stop: stop.city)
+
+
+def test_serializer_that_reorders_objects_loses_none_of_their_fields() -> None:
+    route = Route(stops=[Address(city="Oslo"), Address(city="Bern", code="3000")])
+    received, _ = deliver(Route, encode(route))
+    assert received.model_dump(exclude_unset=True) == route.model_dump(exclude_unset=True)
+
+
+class Form(BaseModel):
+    address: Address | None = None
+
+    @model_validator(mode="before")
+    @classmethod
+    def drop_empty_values(cls, fields: Any) -> Any:
+        return {name: value for name, value in fields.items() if value}
+
+
+def test_unset_fields_are_sent_only_if_a_validator_would_notice_their_absence() -> None:
+    received, _ = deliver(Form, encode(Form(address=Address())))
+    assert received.model_dump(exclude_unset=True) == {"address": {}}
+    assert unpack(encode(Form(address=Address(city="Oslo")))) == {"address": {"city": "Oslo"}}
 
 
 class Strict(BaseModel, strict=True, extra="forbid"):
@@ -242,6 +272,7 @@ def test_row_that_lacks_a_generated_field_cannot_be_read(
         (Plan, lambda: Plan.FREE),
         (date, lambda: date(2030, 1, 2)),
         (Address, Address),
+        (int, lambda: dt.time(9).hour),  # This is not the module `time`.
     ],
 )
 def test_constant_factory_fills_a_missing_field(
