@@ -342,7 +342,8 @@ class TypedExtension(Extension, Generic[C, R, T]):
                 "conflict",
                 f"this call of extension {self.name} could lose the stored field "
                 f"{quote(field.name)}, which {field.owner.__name__} lacks on this node; repeat "
-                "the call on an upgraded node, or change the object in place instead of copying it",
+                "the call on an upgraded node, or change the object in place instead of copying "
+                "it; if the field was removed, see docs/how-to/extensions.md#adding-a-field",
             )
         if not isinstance(returned, Reply):
             return changes
