@@ -7,6 +7,7 @@ import random
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Final
 
 from ...base.clock import Clock
@@ -112,3 +113,20 @@ def transfer_leadership_and_drain(
         log.info("could not transfer leadership before stopping: %s", error)
     while node.proposals.has_pending and clock.monotonic_s() < until_s:
         time.sleep(_POLL_S)
+
+
+def finish_raft_snapshot(
+    node: RaftNode, call: Callable[[Callable[[], bool]], Future[bool]]
+) -> None:
+    """Let a sole node finish the Raft snapshot that it is writing, up to a timeout.
+
+    A script may always end sooner than a snapshot does, and would then never compact its log.
+    """
+    until_s = node.clock.monotonic_s() + limit_wait(_WAIT_MAX_S)
+
+    def is_writing() -> bool:
+        return len(node.configuration.members) == 1 and node.compaction.dumps.is_writing
+
+    with suppress(HeroctlError):  # The engine has stopped. The log still has every entry.
+        while call(is_writing).result() and node.clock.monotonic_s() < until_s:
+            time.sleep(_POLL_S)

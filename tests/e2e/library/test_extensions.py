@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from threading import Event
+from typing import Any
 
 import pytest
 
@@ -14,6 +15,9 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import Compacted, NotApplied, RecoveryError, StateDefect
 from heroctl_core.node.restores import offline
+from heroctl_core.raft.dumps import store
+from heroctl_core.raft.dumps.writer import write_dump
+from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.extensions import CallStamp, Extension
 from heroctl_core.state.table_view import TableView
@@ -173,6 +177,23 @@ def test_cursor_survives_a_restart_until_a_raft_snapshot_covers_it(tmp_path: Pat
         pytest.raises(Compacted),
     ):
         plane.watch("ext-flags/", since=cursor)
+
+
+def test_short_script_finishes_the_raft_snapshot_that_it_has_begun(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If each run ended sooner than a snapshot, the log and its replay would grow without bound."""
+    with ControlPlane.open(data_dir=tmp_path, extensions=[FLAGS]) as plane:
+
+        def write_while_closing(*args: Any, **kwargs: Any) -> DumpRef:
+            wait(lambda: plane._runtime._closing)
+            return write_dump(*args, **kwargs)
+
+        monkeypatch.setattr(store, "write_dump", write_while_closing)
+        node = plane._runtime.node
+        assert node is not None
+        plane._runtime.call(node.begin_dump).result(DEADLINE_S)
+    assert node.log.dump is not None
 
 
 def test_offline_save_has_every_kind_of_call_in_the_log(tmp_path: Path) -> None:
