@@ -23,7 +23,7 @@ from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.releases import RELEASES, unpack_release
 
-# LONG
+pytestmark = pytest.mark.long
 
 NUMBERS = (0, 1, 2)
 PROGRAM = ROOT / "tests/harness/programs/rows_member.py"
