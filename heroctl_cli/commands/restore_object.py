@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from heroctl_core.base.formatting import format_count, quote_last_argument
-from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
+from heroctl_core.errors import CommandRejected, HeroctlError, OutcomeUnknown, UsageError
 from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import archives, possible_loss, states, stored_names
@@ -89,6 +89,15 @@ def restore_object(
             if not dry_run:
                 applying.confirm_unchanged(client, steps)
                 applying.execute_plan(client, steps, applied)
+        except (KeyboardInterrupt, OutcomeUnknown) as error:  # A write may be in flight.
+            if isinstance(error, OutcomeUnknown):
+                error.hint = "the last write may have been applied"
+            if not dry_run:
+                output.warn(
+                    f"at least {len(applied.rows)} of {len(writes)} objects were restored: "
+                    "repeat the command to finish"
+                )
+            raise
         except HeroctlError as error:
             if error.reason == "conflict":
                 error.hint = "it was changed after the plan was made: repeat the command"

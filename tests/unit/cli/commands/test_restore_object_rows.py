@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.documents import restoring
-from heroctl_core import Rule, TypedExtension, limits
+from heroctl_cli.documents import applying, restoring
+from heroctl_core import OutcomeUnknown, Rule, TypedExtension, limits
 from heroctl_core.base.codec import pack
 from heroctl_core.server import operations
 from tests.harness.cli.results import Cli, CommandResult
@@ -165,6 +165,30 @@ def test_largest_rows_and_many_rows_take_several_transactions(
     done = restore("--deleted", "--yes")
     assert done.code == 0, done.err[-500:]
     assert served.node.extensions["raw"].list() == expected
+
+
+@pytest.mark.parametrize(
+    ("error", "code"),
+    [(KeyboardInterrupt(), 130), (OutcomeUnknown("lost"), OutcomeUnknown.exit_code)],
+)
+def test_restore_that_stops_during_a_write_says_how_far_it_came(
+    restore: Restore, tenants: Any, monkeypatch: pytest.MonkeyPatch, error: BaseException, code: int
+) -> None:
+    tenants.call(dict.fromkeys(ROWS))
+    commit = applying._commit_transaction
+
+    def lose_second_response(*arguments: Any) -> Any:
+        response = commit(*arguments)
+        if len(tenants.to_dict()) == 2:
+            raise error
+        return response
+
+    monkeypatch.setattr(applying, "_TRANSACTION_BYTES", 1)
+    monkeypatch.setattr(applying, "_commit_transaction", lose_second_response)
+    stopped = restore("--deleted", "--yes")
+    assert stopped.code == code
+    assert "at least 1 of 5 objects were restored: repeat the command" in stopped.err
+    assert restore("--deleted", "--yes").code == 0 and tenants.to_dict() == ROWS
 
 
 def test_large_plan_keeps_the_fields_of_only_its_first_rows(
