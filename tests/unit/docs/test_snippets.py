@@ -124,6 +124,19 @@ def test_sqlite_program_gets_its_lost_file_back(name: str, tmp_path: Path) -> No
         db.execute("select * from customers")
 
 
+def test_queue_refuses_an_item_that_would_block_it(tmp_path: Path) -> None:
+    ((code, expected),) = [each for each in FOUND.values() if 'TypedExtension("queue"' in each[0]]
+    first = '    queue.call(Put("first"))\n'
+    assert first in code
+    large = '    with suppress(Invalid):\n        queue.call(Put("x" * 65_536))\n'
+    imports = "from contextlib import suppress\nfrom heroctl_core import Invalid\n"
+    program = imports + code.replace(first, large + first)
+    done = subprocess.run(
+        [sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, timeout=60
+    )
+    assert (done.returncode, done.stdout) == (0, expected), done.stderr
+
+
 def test_every_marked_block_is_found() -> None:
     marked = sum(page.read_text(encoding="utf-8").count("```python run") for page in PAGES)
     assert marked == len(FOUND) > 3
