@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypedDict, Unpack, cast, overload
 
@@ -17,6 +17,7 @@ from .base.codec import pack_canonical, pack_hiding_key, pack_in_order, unpack, 
 from .base.model_loading import UnknownName
 from .base.plain_values import Converter, build_converter
 from .base.quoting import quote
+from .base.repeated_loading import check_loading_settles, runs_code_on_load
 from .base.unknown_fields import CONVERSION_ERRORS, FieldName, UnknownFields, has_named_fields
 from .base.unset_fields import UNSET_KEY
 from .base.version_prefix import add_version_prefix, split_version_prefix
@@ -188,6 +189,8 @@ class TypedExtension(Extension, Generic[C, R, T]):
             _exact_converters_by_rules=exact,
             _codec=codecs[CallRules.CURRENT],
             _codecs_by_rules=codecs,
+            # A model may be incomplete until it is first used.
+            _runs_code_on_commands=cache(partial(runs_code_on_load, command_type)),
             _has_row_fields=has_named_fields(row_type),
             _versions=versions,
         )
@@ -198,6 +201,7 @@ class TypedExtension(Extension, Generic[C, R, T]):
     _exact_converters_by_rules: dict[CallRules, _Converters]  # They encode what `apply` returns.
     _codec: _Codec
     _codecs_by_rules: dict[CallRules, _Codec]
+    _runs_code_on_commands: Callable[[], bool]
     _has_row_fields: bool  # Whether the rows have classes to which a field could be added.
     _versions: dict[int, TypedExtension[Any, Any, Any]]  # This definition and all earlier ones.
 
@@ -238,9 +242,11 @@ class TypedExtension(Extension, Generic[C, R, T]):
             Invalid: The command has the wrong type or cannot be serialized.
         """
         try:
-            return self._serialize(
-                self._converters.command.dump(command), self._codec.serialize_command
-            )
+            converter = self._converters.command
+            data = self._serialize(plain := converter.dump(command), self._codec.serialize_command)
+            if self._runs_code_on_commands():
+                _check_command_settles(converter, command, plain)
+            return data
         except (TypeError, ValueError, AttributeError) as error:
             raise Invalid(f"extension {self.name} cannot store this command: {error}") from error
 
@@ -348,6 +354,14 @@ class TypedExtension(Extension, Generic[C, R, T]):
         if not isinstance(returned, Reply):
             return changes
         return Reply(changes, decoded.encode_result(returned.result))
+
+
+def _check_command_settles(converter: Converter, command: object, plain: object) -> None:
+    try:
+        loaded = converter.load(plain)
+    except CONVERSION_ERRORS:  # The node refuses this command, and says why.
+        return
+    check_loading_settles(converter, command, loaded)
 
 
 class _DecodedRows(Mapping[str, R]):
@@ -466,7 +480,9 @@ class _DecodedRows(Mapping[str, R]):
         dumped = exact.dump(value)
         data = extension._serialize(dumped, self._serialize)
         try:
-            exact.load(extension._deserialize(data, noun)[1])
+            loaded = exact.load(extension._deserialize(data, noun)[1])
+            if self._rules is CallRules.CURRENT:
+                check_loading_settles(exact, value, loaded)
         except CONVERSION_ERRORS as error:
             raise ValueError(f"{noun} cannot be read back: {error}") from error
         if not self._unknown.names:

@@ -13,12 +13,20 @@ from datetime import UTC, date, datetime
 from enum import StrEnum
 from itertools import count
 from types import MappingProxyType
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 from uuid import UUID, uuid4
 
 import pydantic
 import pytest
-from pydantic import BaseModel, Field, RootModel, create_model, field_serializer, model_validator
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    Field,
+    RootModel,
+    create_model,
+    field_serializer,
+    model_validator,
+)
 
 from heroctl_core import CallStamp, HeroctlError, Invalid, Reply, TypedExtension
 from heroctl_core.base.codec import NotCanonical, pack, pack_canonical, pack_in_order, unpack
@@ -301,3 +309,47 @@ def test_result_that_lacks_a_generated_field_says_that_the_call_was_applied(
     caller = TypedExtension("t", apply, result_type=Order).bind(replicas.nodes[-1])
     with pytest.raises(HeroctlError, match=r"was applied at revision 1.*Order\.id is not stored"):
         caller.call(None)
+
+
+class Login(BaseModel):
+    password: Annotated[str, AfterValidator(lambda text: f"hash of {text}")]
+
+
+@dataclass
+class Price:
+    cents: int
+
+    def __post_init__(self) -> None:
+        self.cents *= 100
+
+
+@dataclass
+class Cart:
+    prices: list[Price]
+
+
+class Visit(BaseModel):
+    loads: int = 0
+
+    def model_post_init(self, _context: object) -> None:
+        self.loads += 1
+
+
+@pytest.mark.parametrize("value", [Login(password="p"), Cart([Price(2)]), Visit()])
+def test_value_that_changes_at_each_load_is_refused(value: Any) -> None:
+    with pytest.raises(Invalid, match="each time it is loaded"):
+        encode(value)
+    extension = TypedExtension("t", lambda *_: {"row": value}, row_type=type(value))
+    arguments = Table("ext-t").view(), pack(None), CallStamp(1, 1, 1)
+    with pytest.raises(ValueError, match=r"row row cannot be read back: .* each time it is loaded"):
+        run_extension(extension, *arguments, CallRules.CURRENT)
+    assert run_extension(extension, *arguments, CallRules.RELEASE_0_7)[0]  # It may be in a log.
+
+
+class Contact(BaseModel):
+    email: Annotated[str, AfterValidator(str.lower)]
+
+
+def test_validator_may_normalize_a_value_that_has_bypassed_it() -> None:
+    contact = Contact(email="a").model_copy(update={"email": "Ann@example.org"})
+    assert deliver(Contact, encode(contact))[0].email == "ann@example.org"

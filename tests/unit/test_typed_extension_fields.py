@@ -446,12 +446,13 @@ def test_copy_keeps_its_fields_when_the_order_of_integer_keys_changes(replicas: 
     assert replicas.read() == {"a": {"10": {"visits": 0}, "02": PAID_AGAIN}}
 
 
-def test_model_that_loads_differently_each_time_keeps_its_fields(replicas: Replicas) -> None:
+def test_model_that_loads_differently_each_time_changes_nothing(replicas: Replicas) -> None:
     loads = count()
     replicas.store(a={"part": 0, "plan": "paid"})
     annotation = Annotated[int, AfterValidator(lambda _: next(loads))]
-    replicas.change(define_holder("ignore", annotation), dict)
-    assert replicas.read()["a"]["plan"] == "paid"
+    with pytest.raises(Invalid, match="each time it is loaded"):
+        replicas.change(define_holder("ignore", annotation), dict)
+    assert replicas.read() == {"a": {"part": 0, "plan": "paid"}}
 
 
 def test_custom_format_keeps_unknown_fields(replicas: Replicas) -> None:
