@@ -108,7 +108,7 @@ def run_call(
     has_reply = is_unreadable = False
     try:
         returned, reply = _call_with_deeper_stack(
-            _RESERVED_FRAMES,
+            0 if rules is CallRules.CURRENT else _RESERVED_FRAMES,  # No engine runs such a call.
             lambda: run_extension(extension, rows, call.payload, given, rules),
         )
         has_reply = reply is not None

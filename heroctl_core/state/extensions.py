@@ -18,6 +18,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import lru_cache
 from typing import Any, Final, Generic, TypeVar
 
 from ..kinds import EXTRA_SECTIONS, KINDS
@@ -42,6 +43,7 @@ def is_extension(kind: str) -> bool:
     return kind.startswith(PREFIX) and is_extension_name(kind.removeprefix(PREFIX))
 
 
+@lru_cache(maxsize=256)  # The audit log asks this for each changed row.
 def is_application_table(kind: str) -> bool:
     """Check whether a table belongs to an embedding service, which alone can interpret it."""
     return kind not in _RESERVED_SECTIONS and is_extension(kind)

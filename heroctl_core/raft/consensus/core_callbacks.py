@@ -10,7 +10,7 @@ import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from ...errors import NodeFault, StateDefect
-from ...state.envelope import read_fingerprint, read_request_id
+from ...state.envelope import read_request_id
 from ...state.outcome import Stamp
 from ..log.entries import CHECK, MEMBERSHIP, REGULAR, decode_commands, get_kind, get_payload
 from ..log.unloading import REFERENCE_KIND, ReadPostponed
@@ -103,9 +103,7 @@ class CoreCallbacks:
                 # Recovery drops a failed entry as a whole, so no part of it may be acknowledged.
                 if has_pending:
                     for command, outcome in zip(commands, outcomes, strict=True):
-                        node.proposals.resolve(
-                            read_request_id(command), outcome, read_fingerprint(command)
-                        )
+                        node.proposals.resolve(read_request_id(command), outcome, command)
                 node.clocks.state.record_applied_entry(
                     term, machine.time_ms, node.clock.monotonic_s()
                 )

@@ -181,10 +181,11 @@ class Proposals:
             return []
         return self.take_batch(max_bytes)
 
-    def resolve(self, request_id: bytes, outcome: Outcome, fingerprint: str = "") -> None:
-        """Record the outcome of an applied command for `notify_callers` to deliver."""
+    def resolve(self, request_id: bytes, outcome: Outcome, applied: bytes = b"") -> None:
+        """Record the outcome of the `applied` command for `notify_callers` to deliver."""
         for write in self._by_id.pop(request_id, ()):
-            if fingerprint and are_different_writes(fingerprint, read_fingerprint(write.command)):
+            is_other = applied and applied != write.command  # This spares most writes the decoding.
+            if is_other and are_different_writes(*map(read_fingerprint, (applied, write.command))):
                 # This write only shares the id, and waits for the outcome of its own command.
                 self._by_id.setdefault(request_id, []).append(write)
                 continue

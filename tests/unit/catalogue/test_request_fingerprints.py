@@ -14,7 +14,7 @@ from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import Conflict, NotFound
 from heroctl_core.raft.requests.proposals import Proposals
 from heroctl_core.state.compatibility import OLDEST_SCHEMA
-from heroctl_core.state.envelope import read_fingerprint, required_schema
+from heroctl_core.state.envelope import required_schema
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Rejected, Stamp
 from heroctl_core.state.requests import RequestTable
@@ -119,7 +119,7 @@ def test_pending_write_does_not_get_the_outcome_of_another_with_its_id(catalogue
     proposals.drain_inbox()
     conflict = Rejected("conflict", REUSED, 1)
     for write, outcome in ((first, Applied(1)), (second, conflict)):
-        proposals.resolve(write.scoped_id, outcome, read_fingerprint(write.envelope))
+        proposals.resolve(write.scoped_id, outcome, write.envelope)
     proposals.notify_callers()
     assert [future.result(0) for future in futures] == [Applied(1), conflict, Applied(1)]
 
