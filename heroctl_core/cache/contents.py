@@ -50,7 +50,7 @@ class CacheContents(Generic[T]):
 
     def __init__(self, on_change: OnChange[T] | None = None) -> None:
         register_yaml_representers()
-        self._on_change = on_change
+        self._on_change: OnChange[T] | None = on_change
         self._is_loaded = False  # Whether the first load, which is not reported, is complete.
         self.rows: dict[str, T] = {}  # Read-only. Fetch it once for related reads.
         self.cursor: str | None = None  # None until the first load is complete.
@@ -85,6 +85,10 @@ class CacheContents(Generic[T]):
         self.refused = error
         self.cursor = None
         self._as_of_s = -math.inf
+
+    def drop_callback(self) -> None:
+        """Start no further call of `on_change`, although the stream may take a moment to end."""
+        self._on_change = None
 
     def begin_stream(self) -> None:
         """Prepare for a new stream from `cursor`, discarding any partially received data."""
@@ -146,14 +150,14 @@ class CacheContents(Generic[T]):
         self.cursor = cursor
 
     def _call_on_change_callback(self, changes: Iterable[tuple[str, T | None]]) -> None:
-        if self._on_change is None:
-            return
         for name, value in changes:
+            if (on_change := self._on_change) is None:
+                return
             if type(value) is UndecodableRow:  # None would report a deletion.
                 log.error("on_change is not called for %s, because it cannot be decoded", name)
                 continue
             try:
-                refuse_coroutine("on_change", self._on_change(name, value))
+                refuse_coroutine("on_change", on_change(name, value))
             except BaseException as error:  # noqa: BLE001 - it must not make the cache stale
                 log_callback_error(log, f"the on_change callback for {name}", error)
 

@@ -132,6 +132,7 @@ class CacheUpdater(Generic[T]):
         """Stop the stream, and make all later reads raise `error`. Idempotent."""
         detect_fork()
         self._fatal_error = self._fatal_error or error
+        self._contents.drop_callback()
         self._ended.set()
         self._updated.set()
         self._source.close()

@@ -76,3 +76,13 @@ def test_initial_load_times_out_if_no_rows_arrive(
 def test_cache_that_nothing_would_update_is_refused(source: ManualSource) -> None:
     with refuse_threads("heroctl-copy"), pytest.raises(Overloaded):
         next(CacheUpdater("job", source).load_initial_rows())
+
+
+def test_change_that_arrives_after_the_end_is_not_reported(source: ManualSource) -> None:
+    names: list[str] = []
+    updater = CacheUpdater("job", source, lambda name, _: names.append(name))
+    contents = updater._contents
+    contents.apply_change("1.1", 1, "before", 1)
+    updater.end(NotApplied("closed"))
+    contents.apply_change("1.2", 2, "after", 1)
+    assert names == ["before"]
