@@ -217,6 +217,16 @@ def required_schema(data: bytes) -> int:
     return schema if version <= 2 else max(schema, SCHEMA_BY_VERSION[version])
 
 
+def has_optional_version(data: bytes) -> bool:
+    """Check whether a command has a newer version than its content needs.
+
+    A node chooses that, for a fingerprint or an audit record, only if it has seen that every member
+    supports the version.
+    """
+    kind, version, *_, body = decode_parts(data)
+    return bool(choose_command_version(kind, body) < FINGERPRINT_VERSION <= version)
+
+
 def read_called_extension(data: bytes) -> tuple[str, int] | None:
     """Return the name and version of the extension that an encoded command calls, or None."""
     if KINDS.get(data[KIND_OFFSET]) is not CallExtension:

@@ -114,6 +114,8 @@ def _find_schema_error(
             if member_id in schemas:
                 status = "supports only"
                 hint = f"upgrade node {spec.name}, or remove it from the cluster; then try again"
+            elif envelope.has_optional_version(command):
+                continue  # Its proposer has met this member, which must not block ordinary writes.
             else:
                 # This is normal just after a join, so the hint must not begin with a removal.
                 status = "has not been contacted yet and may support only"

@@ -139,6 +139,13 @@ BODIES[39] = st.tuples(names, st.booleans())
 BODIES[53] = st.tuples(st.integers(0, 2), staged)
 BODIES[60] = BODIES[37]
 BODIES[61] = st.tuples(names, names, expects)
+BODIES[63] = st.tuples(
+    st.sampled_from(["notes", "heroctl-cluster"]),
+    st.integers(0, 2),
+    names,
+    st.binary(max_size=3),
+    st.sampled_from([None, b"", bytes(16)]),
+)
 junk = st.recursive(
     st.none()
     | st.booleans()

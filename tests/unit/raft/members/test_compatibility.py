@@ -25,6 +25,7 @@ from heroctl_core.state.commands import (
     DeleteMetrics,
     Expectation,
     PutSetting,
+    RestoreRow,
     Transaction,
 )
 from heroctl_core.state.envelope import Envelope, encode
@@ -340,3 +341,15 @@ def test_legacy_body_requires_only_its_original_schema(
     parts = envelope.decode_parts(encode(Envelope(REQUEST_ID, 1, "a", "b", command)))
     for fields, schema in schemas.items():
         assert envelope.required_schema(codec.pack([*parts[:6], parts[6][:fields]])) == schema
+
+
+@pytest.mark.parametrize("command", [OLD, encode_skipped_call(CALL)])
+def test_unmet_voter_does_not_block_a_write_whose_proposer_has_met_it(command: bytes) -> None:
+    """The proposer adds a fingerprint, or has the rows audited, only if all are upgraded."""
+    raised = envelope.raise_version(command, compatibility.ROWS_VERSION)
+    schemas = dict.fromkeys("ab", envelope.SCHEMA)
+    assert find_compatibility_error(raised, ABC, schemas, {}) is None
+    older = schemas | {"c": compatibility.PREVIOUS_RELEASE_SCHEMA}
+    assert "supports only" in str(find_compatibility_error(raised, ABC, older, {}))
+    restore = encode(Envelope(REQUEST_ID, 1, "a", "b", RestoreRow("flags", 1, "key", b"")))
+    assert "not been contacted" in str(find_compatibility_error(restore, ABC, schemas, {}))
