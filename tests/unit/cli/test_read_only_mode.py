@@ -11,7 +11,7 @@ import pytest
 
 from heroctl_cli.main import heroctl
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
-from heroctl_core.state.commands import PutTask
+from heroctl_core.state.commands import PutTask, RestoreRow
 from heroctl_core.tasks.records import TaskRecord
 from tests.harness.cli.results import Cli
 from tests.harness.in_memory.memory_node import ServedNode
@@ -20,7 +20,11 @@ READ_VERBS = {"list", "get", "history", "status", "members", "tail", "graph", "c
 # These report what one node knows anyway, so they work in every format.
 LOCAL_READS = {"status", "cluster members", "alert list", "snapshot list"}
 NEED_THE_OPTION = {"secret get", "acl can", "acl who"}
-ARGUMENTS = {"acl can": ["shop", "read", "job/shop"], "acl who": ["read", "job/shop"]}
+ARGUMENTS = {
+    "acl can": ["shop", "read", "job/shop"],
+    "acl who": ["read", "job/shop"],
+    "extension get": ["ext-shop/acme"],
+}
 
 
 def walk(group: click.Group, path: str = "") -> Iterator[tuple[str, click.Command]]:
@@ -59,6 +63,7 @@ def _lose_quorum(served: ServedNode) -> None:
     node.metrics.append_all([("shop", {}, [(now_ms, 1.0)])])
     task = TaskRecord("0 3 * * *", "UTC", now_ms, now_ms).to_bytes()
     node._catalogue.writer.write(PutTask("shop", task, None), OPERATOR)
+    node._catalogue.writer.write(RestoreRow("shop", 1, "acme", b"gold"), OPERATOR)
     node.replicator.go_read_only()
 
 
