@@ -5,7 +5,7 @@ const REFRESH_INTERVAL_MS = 5000, MIN_PAUSE_MS = 300, STALE_AFTER_MS = 10000, RE
 const LIVE_SELECTORS = ['title', 'link[rel=icon]', '.rail', 'main']; // Elements added by browser extensions are kept.
 
 let lastResponseMs = Date.now(), actionsChangedMs = -Infinity, ignoredClickMs = -Infinity, changes = null, isRefreshRequested = false, endWait = () => {};
-const requestRefresh = () => { isRefreshRequested = true; endWait(); };
+export const requestRefresh = () => { isRefreshRequested = true; endWait(); };
 
 const showError = message => { document.querySelector('#stale span').textContent = message; };
 
@@ -70,28 +70,15 @@ setInterval(() => {
 document.addEventListener('visibilitychange', () => { watchChanges(); requestRefresh(); });
 watchChanges();
 
-// Changing a field of a data-live form updates the URL and refreshes the page.
-document.addEventListener('change', ({ target }) => {
-  const form = target.closest('form[data-live]');
-  if (!form) return;
-  history.replaceState(null, '', `?${new URLSearchParams(new FormData(form))}`);
-  requestRefresh();
-});
-
-// A data-prefetch link starts a slow computation. Fetch it in the background, then refresh the page.
-const prefetching = new Set();
-function prefetchLinks() {
-  for (const { href } of document.querySelectorAll('a[data-prefetch]')) {
-    if (!prefetching.has(href)) fetch(href).then(requestRefresh, () => {}).then(() => prefetching.delete(href));
-    prefetching.add(href);
+async function refreshForever() {
+  for (;;) {
+    if (!isRefreshRequested) await new Promise(done => { endWait = done; setTimeout(done, REFRESH_INTERVAL_MS); });
+    isRefreshRequested = false;
+    if (document.hidden) continue;
+    await refreshPage().catch(({ name }) => { if (name === 'TypeError') showError('heroctl ui has stopped: no response'); });
+    await new Promise(done => setTimeout(done, MIN_PAUSE_MS));
+    document.dispatchEvent(new Event('refreshed'));
   }
 }
 
-for (;;) {
-  prefetchLinks();
-  if (!isRefreshRequested) await new Promise(done => { endWait = done; setTimeout(done, REFRESH_INTERVAL_MS); });
-  isRefreshRequested = false;
-  if (document.hidden) continue;
-  await refreshPage().catch(({ name }) => { if (name === 'TypeError') showError('heroctl ui has stopped: no response'); });
-  await new Promise(done => setTimeout(done, MIN_PAUSE_MS));
-}
+refreshForever();
