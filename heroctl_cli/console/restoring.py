@@ -18,6 +18,7 @@ from .cluster import ClusterApi
 from .copies import BackupRow
 from .formatting import format_number
 from .recovery import find_last_recovery_time_s
+from .restore_methods import RestoreMethod, build_disaster_method
 
 _PREVIEW_TTL_MS: Final = 10 * 60_000  # A preview is cached for this long.
 # Singular and plural labels by kind. Metrics are left out because they change every minute.
@@ -47,15 +48,6 @@ class RestorePreview:
     refused: str
     at_ms: int
     revived_tokens: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class RestoreMethod:
-    """One way to restore a backup, with an explanation and the command to run."""
-
-    title: str
-    text: str
-    command: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,25 +150,6 @@ def build_restore_panel(
                 "The previous state is saved, so you can undo the restore.",
                 f"heroctl snapshot restore --online {file}",
             ),
-            _build_disaster_method(backup, destinations),
+            build_disaster_method(backup, destinations),
         ),
     )
-
-
-def _build_disaster_method(
-    backup: BackupRow, destinations: Mapping[str, DestinationJson]
-) -> RestoreMethod:
-    """Return the way to the latest state without any node, preferably from an offsite copy."""
-    title = "Restore after losing every node"
-    if not destinations:
-        text = "Keep a copy of this file elsewhere. Run this where it and the cluster key are."
-        return RestoreMethod(title, text, f"heroctl snapshot restore {shell_quote(backup.name)}")
-    for destination in sorted(destinations.values(), key=lambda each: not each["offsite"]):
-        if command := destination.get("recover_command"):
-            text = "Run this on one new machine. It asks for the kit and restores the latest state."
-            return RestoreMethod(title, text, command)
-    text = (
-        "This restores the latest state on a machine that has server.yaml and the cluster key. "
-        "For an embedded node, run heroctl recover URL --key-file KIT --data-dir DIR instead."
-    )
-    return RestoreMethod(title, text, "heroctl snapshot restore --latest")
