@@ -36,6 +36,7 @@ from .pages import (
     tokens,
     undo,
 )
+from .printed_commands import ClusterSelection
 from .rendering import render
 
 PageLoader = Callable[[ClusterApi, PageRequest], ConsolePage]
@@ -108,15 +109,20 @@ class ConsoleApplication:
     """The console's request handler. It can serve concurrent requests.
 
     `client` has the permissions of the user who started the console. `connect` opens another client
-    for each event stream.
+    for each event stream. `selection` is added to the commands that the pages print.
     """
 
     def __init__(
-        self, session: guards.ConsoleSession, client: Client, connect: Callable[[], Client]
+        self,
+        session: guards.ConsoleSession,
+        client: Client,
+        connect: Callable[[], Client],
+        selection: ClusterSelection,
     ) -> None:
         self._session = session
         self._client = client
         self._connect = connect
+        self._selection = selection
 
     def handle_request(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes, user: int | None
@@ -226,6 +232,7 @@ class ConsoleApplication:
                 "path": request.path,
                 "token": self._session.compute_csrf_token(request.path),
                 "now_ms": request.now_ms,
+                "selection": self._selection,
             },
         )
 

@@ -25,6 +25,7 @@ from heroctl_core.limits import MIB
 from .application import ConsoleApplication, ConsoleResponse
 from .guards import HEADERS, ConsoleSession
 from .peer import find_peer_uid
+from .printed_commands import ClusterSelection
 
 _LOOPBACK: Final = "127.0.0.1"
 _IDLE_TIMEOUT_S: Final = 60.0
@@ -34,8 +35,12 @@ _CONTENT_LENGTH: Final = re.compile("[0-9]{1,7}")  # int() rejects numbers with 
 
 
 @contextmanager
-def serve_console(connect: Callable[[], Client], port: int = 0) -> Iterator[str]:
+def serve_console(
+    connect: Callable[[], Client], port: int = 0, selection: ClusterSelection | None = None
+) -> Iterator[str]:
     """Run a console for the duration of the block, and yield its login link.
+
+    `selection` is added to the commands that the pages print.
 
     Raises:
         Busy: The port is in use.
@@ -48,7 +53,9 @@ def serve_console(connect: Callable[[], Client], port: int = 0) -> Iterator[str]
         raise Busy(message, hint="choose another port with --port") from error
     with server, connect() as client:
         session = ConsoleSession(server.server_port)
-        server.application = ConsoleApplication(session, client, connect)
+        server.application = ConsoleApplication(
+            session, client, connect, selection or ClusterSelection()
+        )
         Thread(target=server.serve_forever, name="console", daemon=True).start()
         try:
             yield f"http://{_LOOPBACK}:{server.server_port}/?key={session.link_key}"
