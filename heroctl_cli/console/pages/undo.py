@@ -29,11 +29,27 @@ _RESTORABLE_KINDS: Final = ("job", "secret", "setting", "node", "ingress", "poli
 _SCHEDULING_PREFIXES: Final = (ALLOCATIONS_PREFIX, PROXIES_PREFIX, RUNNING_PREFIX)
 # Each step of a save by snapshot hooks changes such a key, and at most `head` besides.
 _SAVE_KEY: Final = re.compile(r"writer|outdated|chunk/[0-9a-f]{64}")
+_DELETED: Final = (
+    "This change deleted it. Restore it from continuous backup, which replaces anything that was "
+    "stored under this name since then."
+)
+_WRITTEN_ROW: Final = (
+    "Restore its previous state from continuous backup, which discards any later changes to it. "
+    "If this change created it, the command finds no such row. Then delete it with a call of its "
+    "extension."
+)
+_ROWS: Final = (
+    "Restore their previous state from continuous backup, which discards any later changes to them."
+)
+_CREATED_ROWS: Final = (
+    "If this change created one of them, the command names that row and writes nothing. Then leave "
+    "it out, and delete it with a call of its extension."
+)
 
 
 @dataclass(frozen=True, slots=True)
 class UndoStep:
-    """The command that undoes the change to one object, if any, and what it does."""
+    """The command that undoes the change to one object or to rows, if any, and what it does."""
 
     subject: str
     explanation: str
@@ -84,11 +100,12 @@ def load_undo_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     if not records or records[0]["number"] != number:
         raise CommandRejected("not_found", f"the audit log has no record {number}")
     record = records[0]
-    steps = []
-    for kind, name in list_changed_objects(record):
+    changed = list_changed_objects(record)
+    rows = [(kind, name) for kind, name in changed if is_row_kind(kind)]
+    steps = [plan_undo_of_rows(rows, record)] if rows else []
+    for kind, name in (each for each in changed if not is_row_kind(each[0])):
         get_history = cluster.select_kind(kind).get_history
-        is_versioned = not is_row_kind(kind) and KINDS[kind].is_versioned
-        history = call_if_permitted(get_history, name) if is_versioned else None
+        history = call_if_permitted(get_history, name) if KINDS[kind].is_versioned else None
         versions = [item["meta"] for item in history["items"]] if history else []
         steps.append(plan_undo(kind, name, record, versions))
     model = UndoPage(record["revision"], record["time"], format_actor(record), tuple(steps))
@@ -104,20 +121,7 @@ def plan_undo(
     revision = record["revision"]
     restore = _format_restore_command(revision, f"{kind}/{name}")
     if f"delete {subject}" in record["what"]:
-        explanation = (
-            "This change deleted it. Restore it from continuous backup, which replaces anything "
-            "that was stored under this name since then."
-        )
-        return UndoStep(subject, explanation, restore)
-    if is_row_kind(kind):
-        explanation = (
-            "Restore its previous state from continuous backup, which discards any later changes "
-            "to it. If this change created it, the command finds no such row. Then delete it "
-            "with a call of its extension."
-        )
-        # If the backup lacks the row, its key must not select other rows as a pattern.
-        selector = f"{kind}/{glob.escape(name)}"
-        return UndoStep(subject, explanation, _format_restore_command(revision, selector))
+        return UndoStep(subject, _DELETED, restore)
     for version, previous in pairwise([*versions, None]):
         # A write that changes nothing gives the current version its revision, but not its time.
         if version is None or not _was_current_at(revision, version, previous):
@@ -142,9 +146,26 @@ def plan_undo(
     )
 
 
-def _format_restore_command(revision: int, selector: str) -> str:
-    before = shell_quote(str(revision))
-    return f"heroctl snapshot restore-object --before {before} {shell_quote(selector)}"
+def plan_undo_of_rows(rows: Sequence[tuple[str, str]], record: AuditRecordJson) -> UndoStep:
+    """Return one step for the rows of extensions that a write changed, which belong together."""
+    operations = set(record["what"])
+    written = {(kind, key) for kind, key in rows if f"delete {kind} {key}" not in operations}
+    # If the backup lacks a row, its key must not select other rows as a pattern.
+    selectors = [
+        f"{kind}/{glob.escape(key) if (kind, key) in written else key}" for kind, key in rows
+    ]
+    command = _format_restore_command(record["revision"], *selectors)
+    if len(rows) == 1:
+        explanation = _WRITTEN_ROW if written else _DELETED
+        return UndoStep(" ".join(rows[0]), explanation, command)
+    tables = ", ".join(dict.fromkeys(kind for kind, _ in rows))
+    explanation = f"{_ROWS} {_CREATED_ROWS}" if written else _ROWS
+    return UndoStep(f"{len(rows)} rows of {tables}", explanation, command)
+
+
+def _format_restore_command(revision: int, *selectors: str) -> str:
+    words = " ".join(map(shell_quote, (str(revision), *selectors)))
+    return f"heroctl snapshot restore-object --before {words}"
 
 
 def _was_current_at(revision: int, version: MetaJson, previous: MetaJson | None) -> bool:
