@@ -25,6 +25,7 @@ from heroctl_core.limits import CLI_OVERLOAD_RETRIES, FAIL_FAST_TIMEOUT_S
 from heroctl_core.toolkit import discovery
 
 from ..terminal.output import CliSettings, add_output_option, get_settings, warn
+from . import selection
 
 F = TypeVar("F", bound=Callable[..., Any])
 _ALLOW_STALE = "heroctl.connection.allow_stale"  # The value of the option, in the click context.
@@ -226,6 +227,15 @@ def build_client_factory(addr: str | None) -> Callable[[], Client]:
     return open_client
 
 
+def describe_selection(addr: str | None) -> selection.ClusterSelection:
+    """Return how a command in another terminal selects the cluster that `connect` reaches."""
+    if name := _find_context_name(addr):
+        return selection.select_context(name)
+    if addr:
+        return selection.select_addresses(addr, os.environ)
+    return selection.select_local_node(f"unix:{next(discovery.find_socket_paths())}", os.environ)
+
+
 def connect_to_local_node(
     data_dir: Path | None = None,
     timeout_s: float = FAIL_FAST_TIMEOUT_S,
@@ -250,7 +260,12 @@ def reject_cluster_options(hint: str) -> None:
 
 
 def _resolve_cluster_context(addr: str | None) -> discovery.ClusterContext | None:
-    """Return the named cluster that --context or HEROCTL_CONTEXT selects, if any.
+    name = _find_context_name(addr)
+    return discovery.load_context(name) if name else None
+
+
+def _find_context_name(addr: str | None) -> str | None:
+    """Return the name of the cluster that --context or HEROCTL_CONTEXT selects, if any.
 
     An explicit address or data directory takes precedence over HEROCTL_CONTEXT.
     """
@@ -258,8 +273,7 @@ def _resolve_cluster_context(addr: str | None) -> discovery.ClusterContext | Non
     name = _get_context_option()
     if name is not None and flags:
         raise UsageError(f"{flags[0]} and --context cannot be used together")
-    name = name or (None if addr or flags else os.environ.get("HEROCTL_CONTEXT"))
-    return discovery.load_context(name) if name else None
+    return name or (None if addr or flags else os.environ.get("HEROCTL_CONTEXT"))
 
 
 def _reject_conflicting_environment() -> None:

@@ -25,6 +25,7 @@ from heroctl_core.errors import Busy, Unreachable
 
 from ..cluster.connection import connect_to_first_reachable
 from ..cluster.local_dev import DEFAULT_NODE_COUNT, ENV_FILE_NAME, get_default_directory
+from ..cluster.selection import select_addresses
 from ..console import web
 from ..terminal import output, signals
 
@@ -79,9 +80,11 @@ def run_dev_cluster(nodes: int, data_dir: Path, has_agents: bool) -> None:
         # A node with the default API address answers on its socket before it listens there.
         connect = partial(_connect_to_cluster, cluster)
         cluster.wait(connect, "the API is reachable", timeout_s=_API_TIMEOUT_S).close()
+        variables = _build_environment(cluster)
+        selection = select_addresses(variables["HEROCTL_ADDR"], variables)
         with (
             _run_agents(cluster, count=nodes if has_agents else 0) as agents,
-            web.serve_console(connect) as link,
+            web.serve_console(connect, selection=selection) as link,
         ):
             _print_connection_instructions(cluster, agents, link)
             _report_exits_until_signal(cluster, agents, signal_queue)
@@ -176,20 +179,24 @@ def _print_connection_instructions(
     output.print_notice(f"press Ctrl-C to stop the cluster{' and its jobs' if agents else ''}")
 
 
+def _build_environment(cluster: LocalCluster) -> dict[str, str]:
+    nodes = list(cluster.nodes.values())
+    return {
+        "HEROCTL_ADDR": ",".join(f"https://{node.api}" for node in nodes),
+        "HEROCTL_CACERT": str(cluster.tls_dir / CA_CERTIFICATE),
+        "HEROCTL_TOKEN_FILE": str(cluster.token_file),
+        "HEROCTL_CONFIG": str(nodes[0].config_file),
+    }
+
+
 def _write_env_file(cluster: LocalCluster) -> Path:
     """Write a shell file that points heroctl at the cluster, and return its path.
 
     It lists all node addresses, selects the first node's configuration for restores, and adds the
     virtual environment to PATH if there is one.
     """
-    nodes = list(cluster.nodes.values())
-    values = {
-        "HEROCTL_ADDR": ",".join(f"https://{node.api}" for node in nodes),
-        "HEROCTL_CACERT": cluster.tls_dir / CA_CERTIFICATE,
-        "HEROCTL_TOKEN_FILE": cluster.token_file,
-        "HEROCTL_CONFIG": nodes[0].config_file,
-    }
-    lines = [f"export {name}={shell_quote(str(value))}\n" for name, value in values.items()]
+    values = _build_environment(cluster)
+    lines = [f"export {name}={shell_quote(value)}\n" for name, value in values.items()]
     lines.append("unset HEROCTL_CONTEXT HEROCTL_DATA_DIR\n")  # They would conflict.
     if sys.prefix != sys.base_prefix:
         lines.append(f'export PATH={shell_quote(Path(sys.prefix, "bin"))}:"$PATH"\n')

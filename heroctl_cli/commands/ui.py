@@ -37,7 +37,8 @@ def serve_console(addr: str | None, port: int | None) -> None:
     from ..console import web  # Imported here so that other commands start faster.
 
     signal_queue = signals.create_signal_queue(signal.SIGTERM, signal.SIGINT)
-    with web.serve_console(connection.build_client_factory(addr), port or 0) as link:
+    connect = connection.build_client_factory(addr)
+    with web.serve_console(connect, port or 0, connection.describe_selection(addr)) as link:
         output.print_result({"link": link}, text=lambda: output.print_line(link))
         with _open_in_browser(link):
             output.print_notice("press Ctrl-C to stop the console")

@@ -16,6 +16,7 @@ from heroctl_core import Client
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
 
+from ..cluster.selection import ClusterSelection
 from . import guards
 from .cluster import ClusterApi
 from .layout import Sidebar, build_sidebar, describe_local_state_age
@@ -36,7 +37,6 @@ from .pages import (
     tokens,
     undo,
 )
-from .printed_commands import ClusterSelection
 from .rendering import render
 
 PageLoader = Callable[[ClusterApi, PageRequest], ConsolePage]

@@ -15,7 +15,7 @@ import jinja2
 from heroctl_core.base.formatting import format_count, format_size
 
 from ..terminal import output
-from . import formatting
+from . import formatting, printed_commands
 
 _TEMPLATE_DIR = Path(__file__).parent / "templates"
 
@@ -28,6 +28,12 @@ def _format_time_filter(context: jinja2.runtime.Context, text: str) -> str:
 @jinja2.pass_context
 def _format_ago_filter(context: jinja2.runtime.Context, text: str) -> str:
     return formatting.format_time_ago(text, context["now_ms"])
+
+
+@jinja2.pass_context
+def _add_selection_filter(context: jinja2.runtime.Context, text: str) -> str:
+    selection = context.get("selection")  # A page that needs no login has none.
+    return printed_commands.add_selection(text, selection) if selection else text
 
 
 def _escape_control_characters(value: object) -> object:
@@ -55,9 +61,11 @@ def _create_environment() -> jinja2.Environment:
         "lowercase_first": formatting.lowercase_first,
         "number": formatting.format_number,
         "query": lambda parameters: formatting.build_query_string(**parameters),
+        "requirements": printed_commands.describe_requirements,
         "size": format_size,
         "split_for_wrapping": formatting.split_for_wrapping,
         "split_long_words": formatting.split_long_words,
+        "with_selection": _add_selection_filter,
     }
     return environment
 

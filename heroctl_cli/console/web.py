@@ -22,10 +22,10 @@ from heroctl_core.base.file_limit import EXHAUSTED, accept_failures
 from heroctl_core.errors import Busy
 from heroctl_core.limits import MIB
 
+from ..cluster.selection import ClusterSelection
 from .application import ConsoleApplication, ConsoleResponse
 from .guards import HEADERS, ConsoleSession
 from .peer import find_peer_uid
-from .printed_commands import ClusterSelection
 
 _LOOPBACK: Final = "127.0.0.1"
 _IDLE_TIMEOUT_S: Final = 60.0
