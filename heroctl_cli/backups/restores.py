@@ -169,13 +169,16 @@ def check_restore_plan(plan: PlanJson, *, dry_run: bool) -> None:
 
 def print_plan_warnings(plan: PlanJson) -> None:
     """Print the warnings of a plan or report that apply to the current command."""
-    # With --at or --before, the operator has deliberately asked for an earlier state.
     parameters = click.get_current_context().params
     is_rollback = any(parameters.get(name) is not None for name in ("at", "revision"))
-    latest = plan.get("latest_warning")
-    for warning in plan["warnings"]:
-        if not (is_rollback and warning == latest):
-            output.warn(warning)
+    for warning in list_plan_warnings(plan, is_rollback=is_rollback):
+        output.warn(warning)
+
+
+def list_plan_warnings(plan: PlanJson, *, is_rollback: bool) -> list[str]:
+    """Return a plan's warnings. `is_rollback` means that an earlier state was asked for."""
+    irrelevant = plan.get("latest_warning") if is_rollback else None
+    return [warning for warning in plan["warnings"] if warning != irrelevant]
 
 
 def confirm_restore(plan: PlanJson, *, yes: bool, confirm_cluster: str | None) -> None:

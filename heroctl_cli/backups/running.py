@@ -5,9 +5,9 @@ from __future__ import annotations
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
-from heroctl_core import Client, build_path, released_messages
+from heroctl_core import Client, released_messages
 from heroctl_core.base.files import describe_lock_holder, wrap_os_errors
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import (
@@ -16,13 +16,12 @@ from heroctl_core.errors import (
     OutcomeUnknown,
     RecoveryError,
     Unreachable,
-    UsageError,
 )
 from heroctl_core.snapshot.archive import FileKeys
 
 from ..cluster.long_requests import show_listings, wait_for_node
 from ..terminal import output, progress
-from . import possible_loss
+from . import possible_loss, transfers
 
 if TYPE_CHECKING:
     from heroctl_core.backup.health.damage_recorder import DamageRecorder
@@ -130,15 +129,7 @@ def download_backed_up_state(
 
 def _download_export(client: Client, query: Mapping[str, object], file: Path) -> ExportSummaryJson:
     with wrap_os_errors(file), file.open("xb") as sink, progress.track_progress("download") as bar:
-        path = build_path("backup", "export")
-        stream = bar.wrap_stream(sink)
-        try:
-            received = client.download(path, query, stream, bar.set_total)
-        except UsageError as error:
-            if not released_messages.is_unknown_parameter(error.message, "allow_older"):
-                raise
-            received = client.download(path, {**query, "allow_older": None}, stream, bar.set_total)
-    return cast("ExportSummaryJson", received.summary)
+        return transfers.download_export(client, query, bar.wrap_stream(sink), bar.set_total)
 
 
 def _find_losses_in_old_warnings(warnings: Sequence[str], request: RecoveryRequest) -> list[str]:

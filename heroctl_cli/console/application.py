@@ -46,7 +46,6 @@ FormHandler = Callable[[Client, PageRequest], ConsolePage | None]
 # The key is the first path segment and whether a resource name follows it.
 _PAGES: Final[Mapping[tuple[str, bool], PageLoader]] = {
     ("overview", False): overview.load_overview_page,
-    ("backups", False): backups.load_backups_page,
     ("jobs", False): jobs.load_jobs_page,
     ("jobs", True): job.load_job_page,
     ("machines", False): machines.load_machines_page,
@@ -123,6 +122,7 @@ class ConsoleApplication:
         self._client = client
         self._connect = connect
         self._selection = selection
+        self._pages = {**_PAGES, ("backups", False): backups.BackupsPageLoader().load}
 
     def handle_request(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes, user: int | None
@@ -154,7 +154,7 @@ class ConsoleApplication:
         request = PageRequest(url.path, "/".join(names[1:]), query, form, SystemClock().time_ms())
         route = names[0], len(names) > 1
         if method != "POST":
-            return self._render_page(request, _PAGES.get(route))
+            return self._render_page(request, self._pages.get(route))
         if not self._session.is_valid_csrf_token(url.path, form.get("token", "")):
             return _build_error_response(
                 403, "Invalid form token", "Reload the page and try again."

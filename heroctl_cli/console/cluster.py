@@ -10,8 +10,6 @@ from typing import ParamSpec, TypeVar
 from heroctl_core import Answer, Client
 from heroctl_core.client.typed_api import SendRead, TypedApi
 from heroctl_core.errors import CommandRejected, NotApplied
-from heroctl_core.limits import TRANSFER_TIMEOUT_S
-from heroctl_core.responses.restores import PlanJson
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -67,8 +65,3 @@ class ClusterApi(TypedApi):
         if self.age_s is not None:
             return 0
         return call_if_permitted(self.client.restored_revision) or 0
-
-    def preview_restore(self, backup: str) -> PlanJson:
-        """Return the dry-run result of restoring `backup`. The node reads the whole archive."""
-        api = TypedApi(self.client.within(TRANSFER_TIMEOUT_S))
-        return api.restore_backup(backup, {"dry_run": True})

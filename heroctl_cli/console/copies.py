@@ -8,6 +8,7 @@ from typing import Final
 
 from heroctl_core.responses.backups import BackupStatusJson, RedundancyJson
 
+from .formatting import list_time_suffixes
 from .page import StatusBadge
 
 _LOCAL_PREFIX: Final = (
@@ -30,8 +31,9 @@ _STATES_BEST_FIRST: Final = tuple(_STATES)
 class BackupRow:
     """One backup in the table, with the state of its copy at each location.
 
-    `is_selectable` means that at least one copy has been verified. `source` is the location of such
-    a copy, preferably a destination.
+    `is_selectable` means that at least one copy has been verified. `time_suffix` follows the
+    formatted time, to tell the backups of one minute apart. `nodes` have a verified copy on their
+    own disks.
     """
 
     name: str
@@ -39,7 +41,8 @@ class BackupRow:
     size_bytes: int
     copies: tuple[StatusBadge, ...]
     is_selectable: bool
-    source: str = ""
+    time_suffix: str = ""
+    nodes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +56,8 @@ class BackupTable:
 def build_backup_table(backup_status: BackupStatusJson, first: int, limit: int) -> BackupTable:
     """Build the table from a /v1/backup/status response, with `limit` rows from row `first`."""
     snapshots = backup_status["snapshots"]
-    visible = snapshots[first - 1 : first - 1 + limit]
+    suffixes = list_time_suffixes([snapshot["created_at"] for snapshot in snapshots])
+    visible = [*zip(snapshots, suffixes, strict=True)][first - 1 : first - 1 + limit]
     destinations = list(backup_status.get("destinations", {}))
     offsite = {
         name
@@ -65,7 +69,7 @@ def build_backup_table(backup_status: BackupStatusJson, first: int, limit: int) 
             "Node’s disk",
             *(f"{name}, offsite" if name in offsite else name for name in destinations),
         ),
-        tuple(_build_backup_row(snapshot, destinations) for snapshot in visible),
+        tuple(_build_backup_row(snapshot, destinations, suffix) for snapshot, suffix in visible),
     )
 
 
@@ -79,7 +83,7 @@ def list_nodes_with_copy(snapshot: RedundancyJson) -> list[str]:
     ]
 
 
-def _build_backup_row(snapshot: RedundancyJson, destinations: list[str]) -> BackupRow:
+def _build_backup_row(snapshot: RedundancyJson, destinations: list[str], suffix: str) -> BackupRow:
     copies = snapshot["copies"]
     unread = snapshot.get("unread", ())
     local = min(
@@ -93,12 +97,12 @@ def _build_backup_row(snapshot: RedundancyJson, destinations: list[str]) -> Back
         else _STATES[copies.get(name, "missing")]
         for name in destinations
     )
-    verified = [name for name, state in copies.items() if state == _OK]
-    source = min(verified, key=_is_node_disk_location, default="")
     created_at = snapshot["created_at"]
     size_bytes = snapshot["size_bytes"]
     cells = (_STATES[local], *remote)
-    return BackupRow(snapshot["name"], created_at, size_bytes, cells, bool(verified), source)
+    is_verified = _OK in copies.values()
+    nodes = tuple(list_nodes_with_copy(snapshot))
+    return BackupRow(snapshot["name"], created_at, size_bytes, cells, is_verified, suffix, nodes)
 
 
 def _is_node_disk_location(name: str) -> bool:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from urllib.parse import quote, urlencode
 
@@ -34,6 +36,27 @@ def format_time(text: str, now_ms: int, *, omit_today: bool = False) -> str:
     relative_day = {-1: "Tomorrow", 0: "Today", 1: "Yesterday"}.get(days)
     year = "" if at.year == now.year else f" {at.year}"
     return f"{relative_day or f'{at.day} {at:%b}{year}'} {at:%H:%M}"
+
+
+def format_exact_time(text: str, now_ms: int) -> str:
+    """Format an RFC 3339 time to the second, such as `Today 07:09:31`."""
+    return f"{format_time(text, now_ms)}:{datetime.fromisoformat(text):%S}"
+
+
+def list_time_suffixes(times: Sequence[str]) -> list[str]:
+    """Return what to append to `format_time` so that `times`, newest first, get distinct labels.
+
+    Times of one minute get their seconds. Those of one second are also numbered from the oldest.
+    """
+    moments = [datetime.fromisoformat(text).replace(microsecond=0) for text in times]
+    per_minute = Counter(moment.replace(second=0) for moment in moments)
+    remaining = Counter(moments)
+    suffixes = []
+    for moment in moments:
+        seconds = f":{moment:%S}" if per_minute[moment.replace(second=0)] > 1 else ""
+        suffixes.append(seconds + (f" ({remaining[moment]})" if remaining[moment] > 1 else ""))
+        remaining[moment] -= 1
+    return suffixes
 
 
 def describe_cron(line: str, zone: str) -> str:

@@ -10,6 +10,7 @@ from typing import Final
 
 from heroctl_core.responses.backups import RestoreTestJson
 
+from .formatting import list_time_suffixes
 from .page import StatusBadge
 
 _MONTHS: Final = 12
@@ -47,6 +48,7 @@ class RestoreTestRow:
     """One restore test in the list of recent tests."""
 
     at: str
+    time_suffix: str
     state: StatusBadge
     seconds: int | None
     source: str
@@ -71,14 +73,16 @@ def list_recent_restore_tests(
     tests: Sequence[RestoreTestJson], limit: int
 ) -> tuple[RestoreTestRow, ...]:
     """Return table rows for the `limit` most recent restore tests."""
+    suffixes = list_time_suffixes([test["started_at"] for test in tests])
     return tuple(
         RestoreTestRow(
             test["started_at"],
+            suffix,
             _VERDICTS[test["verdict"]],
             round_recovery_time_s(test),
             (test["destination"] or "").removeprefix("local@"),
         )
-        for test in tests[:limit]
+        for test, suffix in zip(tests[:limit], suffixes, strict=False)
     )
 
 

@@ -26,6 +26,11 @@ def _format_time_filter(context: jinja2.runtime.Context, text: str) -> str:
 
 
 @jinja2.pass_context
+def _format_exact_time_filter(context: jinja2.runtime.Context, text: str) -> str:
+    return formatting.format_exact_time(text, context["now_ms"])
+
+
+@jinja2.pass_context
 def _format_ago_filter(context: jinja2.runtime.Context, text: str) -> str:
     return formatting.format_time_ago(text, context["now_ms"])
 
@@ -57,6 +62,7 @@ def _create_environment() -> jinja2.Environment:
     environment.filters |= {
         "ago": _format_ago_filter,
         "counted": format_count,
+        "format_exact_time": _format_exact_time_filter,
         "format_time": _format_time_filter,
         "lowercase_first": formatting.lowercase_first,
         "number": formatting.format_number,

@@ -1,155 +1,123 @@
-"""The restore panel of the backups page: a preview of the restore and the commands to run."""
+"""The restore panel of the backups page: the chosen backup or time, and the commands to run."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
-from threading import Lock
-from typing import Final, Literal
+from datetime import UTC, datetime
+from typing import Final
 
-from heroctl_core.base.formatting import format_age, shell_quote
-from heroctl_core.errors import HeroctlError
-from heroctl_core.kinds import EXTRA_SECTIONS
-from heroctl_core.responses.backups import DestinationJson, RestoreTestJson
-from heroctl_core.responses.restores import LossJson, PlanJson
+from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.formatting import shell_quote
+from heroctl_core.errors import UsageError
+from heroctl_core.responses.backups import DestinationJson
 
-from ..backups.revived_tokens import describe_revived_tokens
-from .cluster import ClusterApi
 from .copies import BackupRow
-from .formatting import format_number
-from .recovery import find_last_recovery_time_s
+from .formatting import format_exact_time, format_time, lowercase_first
+from .previews import RestorePreview
 from .restore_methods import RestoreMethod, build_disaster_method
 
-_PREVIEW_TTL_MS: Final = 10 * 60_000  # A preview is cached for this long.
-# Singular and plural labels by kind. Metrics are left out because they change every minute.
-_KINDS: Final = {
-    "jobs": ("job", "jobs"),
-    "secrets": ("secret", "secrets"),
-    **{table: (kind.name, kind.plural) for table, kind in EXTRA_SECTIONS.items()},
-    "ingress": ("route", "routes"),
-    "nodes": ("machine", "machines"),
-    "acl_rules": ("ACL rule", "ACL rules"),
-    "acl": ("ACL entry", "ACL entries"),
-}
-_Effect = Literal["dropped", "changed", "returned"]
-_EFFECT_LABELS: Final[Mapping[_Effect, str]] = {
-    "dropped": "lost",
-    "changed": "rolled back",
-    "returned": "restored",
-}
-
-
-@dataclass(frozen=True, slots=True)
-class RestorePreview:
-    """A preview of a restore, computed at `at_ms`. `refused` is the reason if it would fail."""
-
-    restored: str
-    losses: tuple[str, ...]
-    refused: str
-    at_ms: int
-    revived_tokens: tuple[str, ...] = ()
+# A relative time is not accepted, because it would select another state on each refresh.
+_TIME: Final = re.compile(r"([0-9]{4}-[0-9]{2}-[0-9]{2}[ T][0-9]{2}(?::[0-9]{2}){1,2})(?:Z| UTC)?")
 
 
 @dataclass(frozen=True, slots=True)
 class RestorePanel:
-    """The restore panel for the selected backup. `plan` is None until it is requested."""
+    """The restore panel. `backup` is the name of the chosen backup, or empty for a time.
 
-    backup: BackupRow
-    plan: RestorePreview | None
-    duration: str
-    methods: tuple[RestoreMethod, ...]
-
-
-class RestorePreviewCache:
-    """A thread-safe cache of the most recent restore preview.
-
-    The page reloads every few seconds, and a node has to read the whole archive to compute a
-    preview.
+    `preview` is None without a quorum.
     """
 
-    def __init__(self) -> None:
-        self._lock = Lock()
-        self._previews: dict[str, RestorePreview] = {}
-
-    def get(self, name: str, now_ms: int) -> RestorePreview | None:
-        """Return the cached preview for a backup, or None if there is none or it has expired."""
-        plan = self._previews.get(name)
-        return plan if plan is not None and now_ms - plan.at_ms < _PREVIEW_TTL_MS else None
-
-    def request_preview(self, cluster: ClusterApi, name: str, now_ms: int) -> None:
-        """Ask the node for a preview unless one is cached. Only one request runs at a time."""
-        with self._lock:
-            if self.get(name, now_ms) is not None:
-                return
-            try:
-                plan = build_restore_preview(cluster.preview_restore(name), now_ms)
-            except HeroctlError as error:
-                plan = RestorePreview("", (), error.message, now_ms)
-            self._previews = {name: plan}
+    title: str
+    backup: str
+    preview: RestorePreview | None
+    methods: tuple[RestoreMethod, ...]
+    is_only_on_nodes: bool = False  # No destination has the chosen backup.
 
 
-def build_restore_preview(response: PlanJson, now_ms: int) -> RestorePreview:
-    """Summarize the response of a restore dry run for display."""
-    counts = response["counts"]
-    refusals = response["refusals"]
-    restored = [_format_resource_count(counts[kind], kind) for kind in _KINDS if counts.get(kind)]
-    lost = [
-        _describe_restore_data_loss(loss) for loss in response["lost"] if loss["kind"] in _KINDS
+def parse_chosen_time(text: str, now_ms: int) -> int:
+    """Return the last millisecond of the second that the user has entered, as `--at` does.
+
+    Raises:
+        UsageError: The text is not a time in UTC, or that second has not ended.
+    """
+    at_ms = None
+    if match := _TIME.fullmatch(text):
+        with suppress(ValueError):
+            moment = datetime.fromisoformat(match[1]).replace(tzinfo=UTC)
+            at_ms = int(moment.timestamp()) * 1000 + 999
+    if at_ms is None or at_ms < 0:
+        raise UsageError(f"This is not a valid time. Enter one such as {format_entry(now_ms)}.")
+    if at_ms > now_ms:
+        raise UsageError(f"This time is in the future. It is now {format_entry(now_ms)} UTC.")
+    return at_ms
+
+
+def format_entry(time_ms: int) -> str:
+    """Format a time as the user enters it, such as `2027-01-09 14:05:00`."""
+    return rfc3339(time_ms).replace("T", " ").removesuffix("Z")
+
+
+def build_backup_panel(
+    backup: BackupRow,
+    preview: RestorePreview | None,
+    destinations: Mapping[str, DestinationJson],
+    node: str,
+    now_ms: int,
+) -> RestorePanel:
+    """Build the restore panel for a backup, in a console that is connected to `node`.
+
+    The commands name the backup, because its time would also select later writes of that second.
+    They name no destination, so the node fetches a copy, and a finished upload changes no command.
+    """
+    label = lowercase_first(format_time(backup.created_at, now_ms)) + backup.time_suffix
+    methods = [
+        *_list_online_methods(shell_quote(backup.name)),
+        build_disaster_method(backup, destinations),
     ]
-    refused = "; ".join(refusal["message"] for refusal in refusals)
-    return RestorePreview(
-        ", ".join(restored) or "nothing",
-        tuple(filter(None, lost)),
-        refused,
-        now_ms,
-        tuple(describe_revived_tokens(response)),
+    is_only_on_nodes = all(copy.tone != "ok" for copy in backup.copies[1:])
+    if is_only_on_nodes and backup.nodes and node not in backup.nodes:
+        methods.append(_build_disk_method(backup, node))
+    title = f"Restore the backup of {label}"
+    return RestorePanel(title, backup.name, preview, tuple(methods), is_only_on_nodes)
+
+
+def _build_disk_method(backup: BackupRow, node: str) -> RestoreMethod:
+    holder = backup.nodes[0]
+    file = shell_quote(f"local@{holder}/{backup.name}")
+    return RestoreMethod(
+        f"Restore from the disk of {holder}",
+        f"Until a destination has this backup, {node} cannot fetch it.",
+        f"heroctl snapshot restore --online {file}",
     )
 
 
-def _describe_restore_data_loss(loss: LossJson) -> str:
-    """Describe what a restore does to the rows of one kind, naming them if there are few."""
-    descriptions = []
-    for effect, label in _EFFECT_LABELS.items():
-        if loss[effect]:
-            names = loss["names"].get(effect)
-            name_list = f": {', '.join(names)}" if names else ""
-            descriptions.append(
-                f"{_format_resource_count(loss[effect], loss['kind'])} {label}{name_list}"
-            )
-    return "; ".join(descriptions)
-
-
-def _format_resource_count(count: int, kind: str) -> str:
-    return f"{format_number(count)} {_KINDS[kind][count != 1]}"
-
-
-def build_restore_panel(
-    backup: BackupRow,
-    tests: Sequence[RestoreTestJson],
-    plan: RestorePreview | None,
-    destinations: Mapping[str, DestinationJson],
+def build_time_panel(
+    at_ms: int, preview: RestorePreview | None, now_ms: int, *, is_in_range: bool
 ) -> RestorePanel:
-    """Build the restore panel for a backup.
-
-    The commands name the backup, because its time would also select later writes of that second.
-    """
-    seconds = find_last_recovery_time_s(tests)
-    file = shell_quote(f"{backup.source}/{backup.name}")
+    """Build the restore panel for a time. Only one that is known to be stored gets commands."""
+    at = rfc3339(at_ms)
+    is_stored = is_in_range or (preview is not None and preview.plan is not None)
     return RestorePanel(
-        backup,
-        plan,
-        "" if seconds is None else f"about {format_age(seconds)}",
-        (
-            RestoreMethod(
-                "Preview the restore",
-                "A dry run changes nothing.",
-                f"heroctl snapshot restore --online --dry-run {file}",
-            ),
-            RestoreMethod(
-                "Restore the running cluster",
-                "The previous state is saved, so you can undo the restore.",
-                f"heroctl snapshot restore --online {file}",
-            ),
-            build_disaster_method(backup, destinations),
+        f"Restore the state of {lowercase_first(format_exact_time(at, now_ms))}",
+        "",
+        preview,
+        _list_online_methods(f"--at {shell_quote(at)}") if is_stored else (),
+    )
+
+
+def _list_online_methods(arguments: str) -> tuple[RestoreMethod, ...]:
+    return (
+        RestoreMethod(
+            "Preview the restore",
+            "A dry run changes nothing.",
+            f"heroctl snapshot restore --online --dry-run {arguments}",
+        ),
+        RestoreMethod(
+            "Restore the running cluster",
+            "The previous state is saved, so you can undo the restore.",
+            f"heroctl snapshot restore --online {arguments}",
         ),
     )

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
-from urllib.parse import urlencode
 
 from heroctl_core import Client
-from heroctl_core.base.formatting import format_count
+from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.formatting import format_age, format_count
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import UsageError
 from heroctl_core.released_messages import UNREADABLE_BACKUPS
@@ -23,24 +23,38 @@ from heroctl_core.responses.cluster import StatusJson
 from .. import copies, recovery
 from ..cluster import ClusterApi, call_if_permitted
 from ..facts import SummaryTile, explain_schedule_hold
-from ..formatting import format_date, format_number, format_time
+from ..formatting import build_query_string, format_date, format_number, format_time
 from ..listing import Pagination
 from ..page import ConsolePage, PageRequest
-from ..restorable import RestorableTimes, RestorableTimesCache
-from ..restoring import RestorePanel, RestorePreviewCache, build_restore_panel
+from ..previews import RestorePreviews
+from ..restorable import DestinationCheck, DestinationChecks
+from ..restoring import (
+    RestorePanel,
+    build_backup_panel,
+    build_time_panel,
+    format_entry,
+    parse_chosen_time,
+)
 
 _PER_PAGE: Final = 14
 _RECENT_TESTS: Final = 5
-_PREVIEWS: Final = RestorePreviewCache()
-_RESTORABLE_TIMES: Final = RestorableTimesCache()
+_HOUR_MS: Final = 3_600_000
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreChoice:
+    """The backup or time that the user has chosen. If it cannot be restored, `problem` says why."""
+
+    panel: RestorePanel | None = None
+    problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class BackupsPage:
     """The model of the backups page.
 
-    `preview_url` requests the preview of the selected backup. `first` is the position of the first
-    row.
+    `first` is the position of the first row. `entered_time` is the text of the time field.
+    `preview_url` requests the preview of the choice, and `check_url` a check of the destinations.
     """
 
     summary: str
@@ -48,32 +62,78 @@ class BackupsPage:
     matrix: copies.BackupTable
     pages: Pagination
     first: int
-    restore: RestorePanel | None
-    is_only_on_nodes: bool  # No destination has the chosen backup.
+    check: DestinationCheck
+    check_url: str
+    entered_time: str
+    example_time: str
+    choice: RestoreChoice
     preview_url: str
+    duration: str
     point_in_time_days: int
     year: recovery.RecoveryChart | None
     tests: tuple[recovery.RestoreTestRow, ...]
-    restorable: RestorableTimes | None = None
-    is_restorable_current: bool = False
 
 
-def load_backups_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
-    """Load the backups page, with the restore panel for the selected backup."""
-    backup_status = cluster.get_backup_status()
-    schedule = cluster.get_backup_schedule()
-    tests = call_if_permitted(cluster.list_backup_tests)
-    if (preview_name := request.query.get("plan")) is not None:
-        _PREVIEWS.request_preview(cluster, preview_name, request.now_ms)
-    model = build_backups_page(
-        cluster.status, backup_status, schedule, tests["items"] if tests else (), request, _PREVIEWS
-    )
-    newest = next((snapshot["name"] for snapshot in backup_status["snapshots"]), "")
-    if "times" in request.query:
-        _RESTORABLE_TIMES.refresh(cluster.client, newest, request.now_ms)
-    times, is_current = _RESTORABLE_TIMES.get(cluster.client, newest, request.now_ms)
-    model = replace(model, restorable=times, is_restorable_current=is_current)
-    return ConsolePage("Backups", "backups.html", model)
+class BackupsPageLoader:
+    """Loads the backups page of one console, and keeps the results that take long to compute."""
+
+    def __init__(self) -> None:
+        self._previews = RestorePreviews()
+        self._checks = DestinationChecks()
+
+    def load(self, cluster: ClusterApi, request: PageRequest) -> ConsolePage:
+        """Load the page. Only the parameters `plan` and `times` start a slow computation."""
+        backup_status = cluster.get_backup_status()
+        schedule = cluster.get_backup_schedule()
+        tests = call_if_permitted(cluster.list_backup_tests)
+        newest = next((snapshot["name"] for snapshot in backup_status["snapshots"]), "")
+        check = self._checks.load(cluster, newest, request.now_ms, request.query.get("times"))
+        if _get_entered_time(request):
+            choice = self._choose_time(cluster, request, check)
+        else:
+            choice = self._choose_backup(cluster, request, backup_status)
+        items = tests["items"] if tests else ()
+        model = build_backups_page(
+            cluster.status, backup_status, schedule, items, request, check, choice
+        )
+        return ConsolePage("Backups", "backups.html", model)
+
+    def _choose_backup(
+        self, cluster: ClusterApi, request: PageRequest, backup_status: BackupStatusJson
+    ) -> RestoreChoice:
+        rows = copies.build_backup_table(backup_status, 1, len(backup_status["snapshots"])).rows
+        verified = [row for row in rows if row.is_selectable]
+        requested = request.query.get("of")
+        # If the chosen backup is gone, the commands of another one must not take its place.
+        backup = next((row for row in verified if requested in (None, row.name)), None)
+        if backup is None:
+            problem = "The backup that you chose has no verified copy. Choose another one."
+            return RestoreChoice(problem=problem if verified else "")
+        now_ms = request.now_ms
+        preview = self._previews.load(cluster, backup.name, now_ms, request.query.get("plan"))
+        destinations = backup_status.get("destinations", {})
+        node = cluster.status["node"]
+        return RestoreChoice(build_backup_panel(backup, preview, destinations, node, now_ms))
+
+    def _choose_time(
+        self, cluster: ClusterApi, request: PageRequest, check: DestinationCheck
+    ) -> RestoreChoice:
+        now_ms = request.now_ms
+        try:
+            at_ms = parse_chosen_time(_get_entered_time(request), now_ms)
+        except UsageError as error:
+            return RestoreChoice(problem=error.message)
+        is_in_range = None if check.times is None else check.times.includes(rfc3339(at_ms))
+        if is_in_range is False:
+            return RestoreChoice(problem="This time is outside the restorable ranges.")
+        preview = self._previews.load(cluster, at_ms, now_ms, request.query.get("plan"))
+        return RestoreChoice(
+            build_time_panel(at_ms, preview, now_ms, is_in_range=bool(is_in_range))
+        )
+
+
+def _get_entered_time(request: PageRequest) -> str:
+    return request.query.get("at", "").strip()
 
 
 def start_backup_or_test(client: Client, request: PageRequest) -> None:
@@ -93,7 +153,8 @@ def build_backups_page(
     schedule: ScheduleJson,
     tests: Sequence[RestoreTestJson],
     request: PageRequest,
-    previews: RestorePreviewCache,
+    check: DestinationCheck,
+    choice: RestoreChoice,
 ) -> BackupsPage:
     """Build the model of the backups page from the API responses."""
     now_ms = request.now_ms
@@ -101,25 +162,24 @@ def build_backups_page(
     # Old backups may have been deleted in the meantime.
     first = request.first_position if request.first_position <= total else 1
     all_rows = copies.build_backup_table(backup_status, 1, total).rows
-    verified = [backup for backup in all_rows if backup.is_selectable]
-    requested = request.query.get("of")
-    # If the chosen backup is gone, the commands of another one must not take its place.
-    selected = next((row for row in verified if requested in (None, row.name)), None)
     table = copies.build_backup_table(backup_status, first, _PER_PAGE)
-    name = selected.name if selected else ""
+    entered_time = _get_entered_time(request)
+    chosen = {"at": entered_time} if entered_time else {"of": request.query.get("of", "")}
+    shown = {"of": choice.panel.backup} if choice.panel and choice.panel.backup else chosen
+    duration_s = recovery.find_last_recovery_time_s(tests)
     return BackupsPage(
-        _describe_backup_count(len(verified), total),
+        _describe_backup_count(sum(row.is_selectable for row in all_rows), total),
         _build_backup_summary_tiles(status, backup_status, schedule, now_ms),
         table,
-        _build_pagination(first, len(table.rows), total, requested),
+        _build_pagination(first, len(table.rows), total, chosen),
         first,
-        None
-        if selected is None
-        else build_restore_panel(
-            selected, tests, previews.get(name, now_ms), backup_status.get("destinations", {})
-        ),
-        selected is not None and all(copy.tone != "ok" for copy in selected.copies[1:]),
-        "?" + urlencode({"of": name, "from": first, "plan": name}),
+        check,
+        build_query_string(**{**chosen, "from": first, "times": 1}),
+        entered_time,
+        format_entry(now_ms - now_ms % _HOUR_MS),
+        choice,
+        build_query_string(**{**shown, "from": first, "plan": 1}),
+        "" if duration_s is None else f"about {format_age(duration_s)}",
         schedule.get("keeps", {}).get("every_second_days", 0),
         recovery.build_recovery_chart(tests, now_ms) if tests else None,
         recovery.list_recent_restore_tests(tests, _RECENT_TESTS),
@@ -134,9 +194,11 @@ def _describe_backup_count(verified_count: int, total: int) -> str:
     return f"{format_number(verified_count)} of {format_number(total)} backups are verified."
 
 
-def _build_pagination(first: int, row_count: int, total: int, selected: str | None) -> Pagination:
+def _build_pagination(
+    first: int, row_count: int, total: int, chosen: Mapping[str, str]
+) -> Pagination:
     def build_page_link(position: int) -> str:
-        return "?" + urlencode({"from": position} | ({"of": selected} if selected else {}))
+        return build_query_string(**{"from": position, **chosen})
 
     last = first + row_count - 1
     return Pagination(

@@ -121,7 +121,7 @@ def test_selected_backup_stays_selected_when_list_grows(tmp_path: Path) -> None:
         for number in (2, 1, 2, 1):
             rows.nth(number).check()
             name = rows.nth(number).get_attribute("value")
-            page.get_by_text(f"heroctl snapshot restore --online near/{name}").first.wait_for()
+            page.get_by_text(f"heroctl snapshot restore --online {name}").first.wait_for()
             page.get_by_text("Compute the restore plan").wait_for(state="detached")
         chosen = rows.nth(1).get_attribute("value")
         seed_backups(served.node, days=1)

@@ -17,7 +17,7 @@ from heroctl_cli.console.health_summary import summarize_health
 from heroctl_cli.console.page import PageRequest
 from heroctl_cli.console.pages import access, locks
 from heroctl_cli.console.pages import backups as backups_page
-from heroctl_cli.console.restoring import RestorePreviewCache
+from heroctl_cli.console.restorable import DestinationCheck
 from heroctl_cli.main import run
 from heroctl_core import Client
 from heroctl_core.alerts.rules import RULES, AlertProblem
@@ -161,8 +161,15 @@ def test_access_page_names_patterns_and_anonymous_callers(
 def test_retention_is_not_promised_while_backups_are_off() -> None:
     found: dict[str, Any] = {"snapshots": [], "next_run": None}
     schedule = {"keeps": {"retention_days": 30}}
+    check = DestinationCheck(None, is_current=False, is_due=True)
     page = backups_page.build_backups_page(
-        make_status(True), found, schedule, (), PageRequest("/"), RestorePreviewCache()
+        make_status(True),
+        found,
+        schedule,
+        (),
+        PageRequest("/"),
+        check,
+        backups_page.RestoreChoice(),
     )
     assert page.facts[2].note == "Nothing is deleted while automatic backups are off."
 

@@ -8,6 +8,7 @@ from typing import cast
 import pytest
 
 from heroctl_cli.console.cluster import ClusterApi
+from heroctl_cli.console.previews import request_dry_run
 from heroctl_core import Answer, Client
 from heroctl_core.errors import Overloaded
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
@@ -30,7 +31,7 @@ class BusyNode:
         return self
 
     def request(self, *_: object, **__: object) -> Answer:
-        return Answer({}, None, None, None, None)
+        raise Overloaded("too many requests")
 
 
 def test_only_replicated_reads_fall_back_to_stale() -> None:
@@ -47,5 +48,6 @@ def test_only_replicated_reads_fall_back_to_stale() -> None:
 def test_restore_preview_uses_the_transfer_timeout() -> None:
     """Downloading a large backup can take longer than the normal timeout."""
     node = BusyNode()
-    ClusterApi(cast(Client, node)).preview_restore("a")
+    with pytest.raises(Overloaded):
+        request_dry_run(cast(Client, node), "a")
     assert node.asked == [TRANSFER_TIMEOUT_S]

@@ -11,8 +11,9 @@ import pytest
 
 from heroctl_cli.cluster.job_output import FailureOutput
 from heroctl_cli.console import rollouts
+from heroctl_cli.console.cluster import ClusterApi
 from heroctl_cli.console.pages.settings import SettingText
-from heroctl_cli.console.restorable import RestorableTimesCache, summarize_timelines
+from heroctl_cli.console.restorable import DestinationChecks, summarize_timelines
 from heroctl_cli.console.versions import FieldDiff, build_version_entries
 from heroctl_cli.main import run
 from heroctl_core.errors import Conflict
@@ -233,7 +234,7 @@ def test_restorable_times_cover_only_the_latest_timeline() -> None:
         {"state": "earlier", "ranges": [span], "gaps": [{"text": "old"}]},
     ]
     report = {"timelines": timelines, "missing_keys": [["k"]], "conflict": None, "warnings": ["w"]}
-    times = summarize_timelines(report, 0)
+    times = summarize_timelines(report, "")
     assert [item.has_changes for item in times.ranges] == [True, True, False]
     assert (times.ranges[2].first_at, times.ranges[2].last_at) == ("a", "c")
     assert times.problems == ("Gap: 10-12", "Missing key: k", "Warning: w")
@@ -253,10 +254,10 @@ def test_destinations_are_listed_again_only_if_the_report_is_out_of_date(
     for path in ("/backups?times=1", "/backups?times=1", "/backups"):
         assert "Restorable times Checked" in browser.get(path).text
     assert len(calls) == 1
-    cache = RestorableTimesCache()
-    client = served.client()
-    for newest, now_ms, count in (("a", 0, 2), ("a", 1000, 2), ("b", 1000, 3), ("b", 400_000, 4)):
-        cache.refresh(client, newest, now_ms)
+    checks = DestinationChecks()
+    cluster = ClusterApi(served.client())
+    for newest, later_ms, count in (("a", 0, 2), ("a", 1000, 2), ("b", 1000, 3), ("b", 400_000, 4)):
+        checks.load(cluster, newest, served.node.replicator.clock_ms() + later_ms, "1")
         assert len(calls) == count
 
 

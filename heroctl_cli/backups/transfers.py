@@ -1,0 +1,49 @@
+"""The requests that carry an archive from and to a node, for the terminal and the console."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, cast
+
+from heroctl_core import Client, build_path
+from heroctl_core.errors import UsageError
+from heroctl_core.released_messages import is_unknown_parameter
+
+if TYPE_CHECKING:
+    from typing import BinaryIO
+
+    from heroctl_core.responses.restores import ExportSummaryJson, PlanJson
+
+    from ..terminal.progress import CountingStream
+
+
+def download_export(
+    client: Client,
+    query: Mapping[str, object],
+    sink: BinaryIO | CountingStream,
+    on_size: Callable[[int], None] | None = None,
+) -> ExportSummaryJson:
+    """Write an archive of the backed-up state that `query` selects to `sink`."""
+    path = build_path("backup", "export")
+    try:
+        received = client.download(path, query, sink, on_size)
+    except UsageError as error:
+        if not is_unknown_parameter(error.message, "allow_older"):
+            raise
+        received = client.download(path, {**query, "allow_older": None}, sink, on_size)
+    return cast("ExportSummaryJson", received.summary)
+
+
+def upload_archive(
+    client: Client,
+    query: Mapping[str, object],
+    source: BinaryIO | CountingStream,
+    size_bytes: int,
+    headers: Mapping[str, str] | None = None,
+    *,
+    online: bool = True,
+) -> PlanJson:
+    """Send the request for an online restore or a forced bootstrap, or for its dry run."""
+    path = build_path("snapshot" if online else "restore")
+    plan: PlanJson = client.upload(path, query, source, size_bytes, headers).body
+    return plan
