@@ -54,8 +54,10 @@ def diff_snapshots(
     from heroctl_core.snapshot.diff import diff as compare_states
 
     machine = local.resolve_local_machine(data_dir, key_files)
-    keys = machine.load_keys()
     before, after = states.split_arguments(selection, before, after)
+    if before is None:
+        machine = states.ignore_foreign_node(machine, addr)
+    keys = machine.load_keys()
     with ExitStack() as stack:
 
         def open_state_to_compare(name: str | None) -> DiffSide:

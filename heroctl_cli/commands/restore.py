@@ -152,6 +152,8 @@ def restore_snapshot(
     states.require_one_archive_source(file, selection)
     if not online:
         machine.require_access()
+    elif file is None:
+        machine = states.ignore_foreign_node(machine, addr, confirm_cluster)
     connect = partial(connection.connect, addr, data_dir=data_dir)
     requested: str | RecoveryRequest
     if file is None:

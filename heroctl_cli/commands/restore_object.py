@@ -182,6 +182,8 @@ def _load_selected_objects_from_archive(
     from ..documents.applying import RESTORED_META
 
     machine = local.resolve_local_machine(None, key_files)
+    if file is None:
+        machine = states.ignore_foreign_node(machine, addr)
     keys = machine.load_keys()
     with (
         states.provide_selected_archive(file, selection, machine, addr) as chosen,
