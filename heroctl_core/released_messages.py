@@ -46,6 +46,7 @@ RECOVER_HINT: Final = (
 )
 ENDS_WITH_BEFORE_OPTION: Final = re.compile(r"(?::|with) --before \d+$")  # A restore's hint.
 NO_RECOVERY_POINT: Final = ("unknown", "none")  # The text begins so if there is no figure.
+BACKUPS_OFF: Final = "backups are off; "  # In a recovery point's text, it precedes the remedy.
 UNREADABLE_RECOVERY_POINT: Final = f"unknown: {UNREADABLE_BACKUPS}"
 # This part of a hint is for programs. No command has such an option.
 STALE_READ_HINT: Final = 'to read data that may be outdated, pass consistency="stale"'

@@ -27,7 +27,7 @@ def is_waiting_to_join(status: StatusJson) -> bool:
 def describe_recent_joins(alerts: Iterable[ActiveAlertJson], now_s: float) -> str:
     """Summarize the alerts about new members in one line, or return "" if there are none."""
     joins = [_describe_join(alert, now_s) for alert in alerts if alert["name"] == JOIN_ALERT]
-    return f"{', '.join(joins)} (if unexpected, see heroctl alert list)" if joins else ""
+    return ", ".join(joins)
 
 
 def _describe_join(alert: ActiveAlertJson, now_s: float) -> str:

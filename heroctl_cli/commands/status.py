@@ -7,25 +7,31 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from heroctl_core.base.formatting import format_count, format_latency
+from heroctl_core.base.formatting import format_latency
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import ReadOnly
-from heroctl_core.released_messages import UNCONFIRMED
-from heroctl_core.responses.cluster import CONFLICT_ALERTS
 
-from ..cluster import connection, quorum
-from ..cluster.joining import JOIN_ALERT, describe_recent_joins, is_waiting_to_join
+from ..cluster import conditions, connection
+from ..cluster.health import Health, assess_health
+from ..cluster.joining import describe_recent_joins
 from ..cluster.lock_pause import describe_lock_pause
 from ..cluster.sizes import describe_needed_memory, describe_state_size
 from ..terminal import output
 from . import alert
 
 if TYPE_CHECKING:
-    from heroctl_core.responses.cluster import ActiveAlertJson, MemberJson, StatusJson
+    from heroctl_core.responses.cluster import MemberJson, StatusJson
 
 _FIELDS: Final = ("cluster", "node", "mode", "role", "leader", "fencing", "revision")
 _VERBOSE_FIELDS: Final = ("term", "generation", "epoch")
 _LABEL_WIDTH: Final = len("recovery point")
+_LAST_RESORT: Final = (
+    "last resort, only if the missing nodes are permanently lost and no other node has a quorum:",
+    "  run these on a survivor; writes that only the missing nodes have are lost",
+    # If the file remains from an earlier outage, the save fails, and it must not be restored.
+    "  {sudo}heroctl snapshot save emergency.tar.gz &&",
+    "  {sudo}heroctl snapshot restore emergency.tar.gz --force-bootstrap",
+)
 
 
 @click.command(
@@ -39,57 +45,28 @@ _LABEL_WIDTH: Final = len("recovery point")
 def show_status(addr: str | None, *, exit_code: bool, verbose: bool) -> int:
     with connection.connect(addr) as client:
         status = TypedApi(client).get_status()
+    health = assess_health(status)
     if output.get_settings().output_format != "table":
-        for warning in filter(None, [*status["warnings"], quorum.describe_missing_quorum(status)]):
+        for warning in filter(None, [*status["warnings"], _describe_local_view(status, health)]):
             output.warn(warning)
-    output.print_result(status, text=lambda: _print_status(status, verbose=verbose))
+    output.print_result(status, text=lambda: _print_status(status, health, verbose=verbose))
     return ReadOnly.exit_code if exit_code and not status["is_ready"] else 0
 
 
-def _list_problems(status: StatusJson) -> tuple[list[str], list[ActiveAlertJson]]:
-    """Return the warnings and the alerts to print, with each problem only once."""
-    warnings = quorum.merge_unreachable_warnings(status)
-    alerts = [each.copy() for each in status.get("alerts", ()) if _is_worth_showing(each, status)]
-    hold = next((text for text in warnings if text.startswith(UNCONFIRMED)), None)
-    for active in alerts:
-        if hold and active["name"] == "backup_blocked":  # The warning has more specific advice.
-            active["action"] = hold
-            warnings.remove(hold)
-    return warnings, alerts
+def _describe_local_view(status: StatusJson, health: Health) -> str | None:
+    """Return why the status shows only this node's view, or None if the node has a quorum."""
+    if health.no_quorum_since is None:
+        return None
+    if health.condition is conditions.NOT_A_MEMBER:
+        return health.condition.meaning
+    reason = health.condition.meaning if health.condition is conditions.STARTING else "no quorum"
+    mode = f"mode is {status['mode']} since {health.no_quorum_since}"
+    return f"{reason}: {mode}; {_describe_local_state(status)}"
 
 
-def _is_worth_showing(active: ActiveAlertJson, status: StatusJson) -> bool:
-    """Check whether an alert adds to the status, which is some seconds newer than the alerts."""
-    if active["name"] == "read_only":
-        return not status["is_ready"]
-    if active["name"] == "backup_blocked":
-        return status["fencing"] != "serving"
-    if active["name"] == "member_missing":
-        missing = [member["name"] for member in status["members"] if not member["is_connected"]]
-        return active["subject"] in missing and not quorum.is_majority_missing(status)
-    return active["name"] != JOIN_ALERT  # The operator has almost always caused a join.
-
-
-def _describe_cluster_health(status: StatusJson) -> str:
-    """Summarize whether the node accepts writes, and count its alerts and warnings."""
-    warnings, alerts = _list_problems(status)
-    counts = {"alert": len(alerts), "warning": len(warnings)}
-    problems = " and ".join(format_count(count, noun) for noun, count in counts.items() if count)
-    if is_waiting_to_join(status):
-        health = "not a member yet"
-    elif status["mode"] == "STARTING":
-        health = "starting"
-    elif status["fencing"] == "contested":
-        health = "read-only (split-brain conflict)"
-    elif not status["has_quorum"]:
-        health = "read-only (no quorum)"
-    elif not status["is_ready"]:
-        health = "not accepting writes"
-    elif status["mode"] == "DEGRADED":
-        health = "degraded (a voter is missing)"
-    else:
-        health = "accepting writes" if problems else "healthy"
-    return f"{health}, with {problems}" if problems else health
+def _describe_local_state(status: StatusJson) -> str:
+    age = "" if status["age_s"] is None else f", {status['age_s']:.1f} s old"
+    return f"showing the local state of {status['node']}{age}"
 
 
 def _describe_member_connectivity(members: list[MemberJson]) -> str:
@@ -99,31 +76,23 @@ def _describe_member_connectivity(members: list[MemberJson]) -> str:
     return f"{summary} (missing: {', '.join(missing)})" if missing else summary
 
 
-def _describe_recovery_point(status: StatusJson) -> str:
-    for active in status.get("alerts", ()):
-        if active["name"] in CONFLICT_ALERTS:
-            return f"unknown until the alert {active['name']} is resolved"
-    point = status.get("exposure") or status.get("recovery_point")
-    return point["text"] if point else "unknown"
-
-
 def _print_aligned_fields(fields: dict[str, Any]) -> None:
     for label, value in fields.items():
         output.print_prose(output.format_cell(value), label=f"{label:<{_LABEL_WIDTH}}  ")
     output.print_line()
 
 
-def _print_status(status: StatusJson, *, verbose: bool) -> None:
+def _print_status(status: StatusJson, health: Health, *, verbose: bool) -> None:
     members = status["members"]
     summary = {
-        "health": _describe_cluster_health(status),
+        "health": health.headline,
         "members": _describe_member_connectivity(members) if members else None,
-        "recovery point": _describe_recovery_point(status),
+        "recovery point": health.recovery_text,
     }
     if joins := describe_recent_joins(status.get("alerts", ()), time.time()):
-        summary["new members"] = joins
+        summary["new members"] = f"{joins} (if unexpected, see heroctl alert list)"
     _print_aligned_fields(summary)
-    _print_problems(status)
+    _print_problems(status, health)
     details: dict[str, Any] = {name: status[name] for name in _VERBOSE_FIELDS} if verbose else {}
     details["state size"] = describe_state_size(status)
     details["memory needed"] = describe_needed_memory(status)
@@ -133,20 +102,26 @@ def _print_status(status: StatusJson, *, verbose: bool) -> None:
     _print_members(status)
 
 
-def _print_problems(status: StatusJson) -> None:
-    """Print the causes, then their effects, then what to do. Only alerts go to stdout."""
-    warnings, alerts = _list_problems(status)
-    advice = []
-    if quorum.is_majority_missing(status):
-        advice = quorum.advise_on_missing_majority(status)
-    elif effect := quorum.describe_missing_quorum(status):
-        warnings.append(effect)
+def _print_problems(status: StatusJson, health: Health) -> None:
+    """Print the causes, then their effects, then what to do.
+
+    Alerts go to stdout. So does the advice for a working cluster, so that it alarms no script.
+    """
+    warnings = list(health.warnings)
+    steps = health.format_next_step([*warnings, *(each["action"] for each in health.alerts)])
+    if health.condition is conditions.NO_MAJORITY:
+        sudo = "sudo " if status.get("has_unit", True) else ""
+        effect = f"no writes since {health.no_quorum_since}; {_describe_local_state(status)}"
+        steps = [effect, *steps, *(line.format(sudo=sudo) for line in _LAST_RESORT)]
+    elif view := _describe_local_view(status, health):
+        warnings.append(view)
     for warning in warnings:
         output.warn(warning)
-    alert.print_alerts(alerts)
-    for line in advice:
-        output.print_prose(line, err=True)
-    if alerts or ((warnings or advice) and output.is_all_on_screen()):
+    alert.print_alerts(list(health.alerts))
+    for line in steps:
+        output.print_prose(line, err=not health.accepts_writes)
+    has_stdout = health.alerts or (steps and health.accepts_writes)
+    if has_stdout or ((warnings or steps) and output.is_all_on_screen()):
         output.print_line()
 
 

@@ -15,15 +15,16 @@ from heroctl_core.responses.backups import (
 )
 from heroctl_core.responses.cluster import StatusJson
 
+from ..backups.status_report import is_unverified
+from ..cluster.health import Health
 from .copies import list_nodes_with_copy
 from .formatting import format_date, format_due_time, format_time_ago
-from .health_summary import count_spare_voters, filter_alerts, list_voters, spell_out_number
+from .health_summary import spell_out_number
 from .page import Tone
 
 _REQUIRED_COPIES: Final = 3
 _WIDTH: Final = 14  # The width of one icon.
 _GAP: Final = 11  # The gap before the offsite icons.
-_BACKUP_ALERTS: Final = frozenset({"backup_overdue", "copy_failed", "backup_failed"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,23 +52,18 @@ class SummaryTile:
     copies: tuple[CopyIcon, ...] = ()
 
 
-def summarize_nodes(status: StatusJson) -> SummaryTile:
+def summarize_nodes(health: Health) -> SummaryTile:
     """Summarize how many voters are online and how many more can fail."""
-    members = list_voters(status)
-    online = sum(member["is_connected"] for member in members)
-    needed = len(members) // 2 + 1
-    spare = count_spare_voters(status)
-    value = f"{online} of {len(members)} online"
-    if spare < 0:
-        return SummaryTile("Nodes", value, f"Writes have stopped until {needed} are online.", "bad")
-    if not status["has_quorum"]:
-        return SummaryTile(
-            "Nodes", value, "Writes have stopped, although a majority is reachable.", "bad"
-        )
-    if online < len(members):
+    voters = health.voters
+    online = voters.online
+    spare = voters.spare
+    value = f"{online} of {len(voters.names)} online" if voters.names else "Unknown"
+    if not health.accepts_writes:  # The other nodes may still accept them.
+        return SummaryTile("Nodes", value, "This node accepts no writes.", health.severity)
+    if voters.missing:
         tolerance = (
             f"{spell_out_number(spare)} more can fail."
-            if spare
+            if spare > 0
             else "They stop if one more node fails."
         )
         return SummaryTile("Nodes", value, f"Writes continue. {tolerance}", "warn")
@@ -88,7 +84,7 @@ def explain_schedule_hold(status: StatusJson) -> str:
 
 
 def summarize_newest_backup(
-    status: StatusJson, backups: BackupStatusJson, now_ms: int
+    status: StatusJson, health: Health, backups: BackupStatusJson, now_ms: int
 ) -> SummaryTile:
     """Summarize the age of the newest backup.
 
@@ -103,6 +99,8 @@ def summarize_newest_backup(
     snapshots = [
         snapshot for snapshot in backups["snapshots"] if "ok" in snapshot["copies"].values()
     ]
+    if _may_have_unrecorded_backups(health, backups):
+        return SummaryTile("Newest backup", "Unknown", note, "none")
     if backups["snapshots"] and not snapshots:
         return SummaryTile("Newest backup", "None confirmed", note, "bad")
     if not snapshots:
@@ -110,7 +108,7 @@ def summarize_newest_backup(
     offsite = [
         n for n, destination in backups.get("destinations", {}).items() if destination["offsite"]
     ]
-    is_late = any(alert["name"] in _BACKUP_ALERTS for alert in filter_alerts(status, "critical"))
+    is_late = any(alert["name"] == "backup_overdue" for alert in health.alerts)
     tone: Tone = "bad" if is_late else "ok"
     newest = snapshots[0]
     name = "Newest backup"
@@ -134,12 +132,19 @@ def summarize_newest_backup(
     return SummaryTile(name, format_time_ago(at, now_ms, "old"), note, tone, at)
 
 
+def _may_have_unrecorded_backups(health: Health, backups: BackupStatusJson) -> bool:
+    """Check whether the node has no record to go by, as after a restore."""
+    return not backups["snapshots"] and health.recovery_point is None
+
+
 def _is_stored_at_any_destination(snapshot: RedundancyJson, destinations: Sequence[str]) -> bool:
     return any(snapshot["copies"].get(name) == "ok" for name in destinations)
 
 
-def summarize_copies(backups: BackupStatusJson) -> SummaryTile:
+def summarize_copies(health: Health, backups: BackupStatusJson) -> SummaryTile:
     """Summarize where the newest backup is stored and whether it meets the 3-2-1 rule."""
+    if _may_have_unrecorded_backups(health, backups):
+        return SummaryTile("Copies", "Unknown", "No backup is recorded yet.", "none")
     if not backups["snapshots"]:
         return SummaryTile(
             "Copies", "None", "Keep three copies on two media, with one offsite.", "bad"
@@ -151,11 +156,14 @@ def summarize_copies(backups: BackupStatusJson) -> SummaryTile:
     if not shortfalls:
         note = "Three copies, two media, one offsite."
         return SummaryTile("Copies", "3-2-1 rule met", note, copies=icons)
+    if is_unverified(newest):
+        note = "The newest backup is stored, but no copy has been checked."
+        return SummaryTile("Copies", "Not verified yet", note, "warn", copies=icons)
     states = list(newest["copies"].values())
     verified_count = states.count("ok")
     is_uploading = "pending" in states and "failed" not in states
     summary = f"Below the 3-2-1 rule: {', '.join(shortfalls)}."
-    if verified_count == len(node_names) == 1:
+    if verified_count == len(node_names) == 1 and "unverified" not in states:
         summary = f"The newest backup is on {node_names[0]} only."
     value = (
         f"{verified_count} of {_REQUIRED_COPIES}"

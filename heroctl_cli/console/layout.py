@@ -9,7 +9,8 @@ from typing import Final
 from heroctl_core.base.formatting import format_count
 from heroctl_core.responses.cluster import StatusJson
 
-from .health_summary import filter_alerts, summarize_health
+from ..cluster.health import assess_health
+from .health_summary import build_health_badge
 from .page import StatusBadge
 
 
@@ -85,7 +86,8 @@ def _may_open(page: _MenuPage, status: StatusJson) -> bool:
 def build_sidebar(status: StatusJson, now_ms: int) -> Sidebar:
     """Build the sidebar from the response of /v1/status."""
     rows = status["rows"]
-    alerts = status.get("alerts", ())
+    health = assess_health(status)
+    alerts = health.alerts
     alarm = format_count(len(alerts), "alert") if alerts else ""
     links: list[MenuEntry] = []
     for group in _PAGE_GROUPS:
@@ -97,9 +99,9 @@ def build_sidebar(status: StatusJson, now_ms: int) -> Sidebar:
                 rows.get(page.counted_table, 0) if page.counted_table else None,
                 has_gap=bool(links) and page is pages[0],
                 alarm=alarm if page.path == "/overview" else "",
-                is_critical=bool(filter_alerts(status, "critical")),
+                is_critical=any(alert["severity"] == "critical" for alert in alerts),
             )
             for page in pages
         ]
     names = status["cluster"], status["node"], status.get("caller", "")
-    return Sidebar(*names, summarize_health(status, now_ms).state, tuple(links))
+    return Sidebar(*names, build_health_badge(health), tuple(links))

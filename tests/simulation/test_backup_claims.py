@@ -8,8 +8,7 @@ import shutil
 
 import pytest
 
-from heroctl_cli.console.health_summary import summarize_health
-from heroctl_cli.console.page import StatusBadge
+from heroctl_cli.cluster.health import assess_health
 from heroctl_core.backup.repair.location_check import CHECK_INTERVAL_S
 from heroctl_core.backup.runs.run import record_copy
 from heroctl_core.catalogue.access_control.authorization import OPERATOR
@@ -57,15 +56,16 @@ def test_unreadable_bucket_stops_counting_and_raises_an_alert_after_an_hour(site
     for command in ("status", "backup status"):
         result = machine.run(command)
         assert re.search("recovery point:? +unknown", result.stdout)
-        assert "healthy" not in result.stdout and "connection refused" in result.stderr
+        assert re.search("health:? +the backups cannot be read", result.stdout)
+        assert "connection refused" in result.stderr
         point = machine.run(f"{command} -o json").json["recovery_point"]
         assert point["seconds"] is None and point["text"].startswith("unknown")
     assert bool(re.search(r"^far +unknown", result.stdout, re.MULTILINE)) is is_continuous
     assert machine.run("snapshot list -o json").json[0]["copies"]["far"] == "unverified"
     report = machine.node.backups.status()
     assert (report.recovery_point_s, report.snapshots[0].copies["far"]) == (None, "unverified")
-    badge = summarize_health(machine.node.status().to_json(), 0).state
-    assert badge == StatusBadge("bad", "The backups cannot be read")
+    health = assess_health(machine.node.status().to_json())
+    assert (health.severity, health.condition.words) == ("bad", "the backups cannot be read")
     assert read_metric(machine, 'backup_copies{dest="far",state="ok"}') is None
     assert read_metric(machine, 'backup_last_success_timestamp_seconds{dest="far"}') > 0
     advance(3500)
@@ -76,7 +76,8 @@ def test_unreadable_bucket_stops_counting_and_raises_an_alert_after_an_hour(site
     assert read_metric(machine, "recovery_point_seconds") == math.inf
     site.down.clear()
     advance(CHECK_INTERVAL_S)
-    assert list_alerts(machine) == [] and "healthy" in machine.run("status").stdout
+    assert list_alerts(machine) == []
+    assert "accepting writes, with setup steps left\n" in machine.run("status").stdout
 
 
 def test_emptied_bucket_fails_the_doctor_and_alerts_for_an_hour_after_its_repair(site):

@@ -16,13 +16,15 @@ from heroctl_core.responses.cluster import AuditRecordJson, MemberJson, StatusJs
 from heroctl_core.responses.common import ListJson
 from heroctl_core.responses.resources import SeriesJson
 
+from ...cluster.health import Health, assess_health
+from ...cluster.joining import describe_recent_joins
 from ...cluster.lock_pause import describe_lock_pause
 from ...cluster.sizes import describe_needed_memory, describe_state_size
 from ...commands.audit import format_actor
-from .. import charts, copies, facts, next_steps, recovery
+from .. import charts, copies, facts, next_steps, recovery, setup_steps
 from ..cluster import ClusterApi, T, call_if_permitted
 from ..formatting import format_number, format_since_time, format_time
-from ..health_summary import HealthSummary, is_restore_untested, summarize_health
+from ..health_summary import HealthSummary, summarize_health
 from ..listing import Cell
 from ..page import ConsolePage, PageRequest, StatusBadge
 from . import audit
@@ -82,16 +84,18 @@ class RecentChange:
 class OverviewPage:
     """The model of the overview page.
 
-    `steps` is empty once a restore test has passed. `backups` is None if the user may not see
-    backups.
+    Without `is_setup_open`, the `steps` are only recommendations. `backups` is None if the user may
+    not see backups.
     """
 
     verdict: HealthSummary
     alert_count: int
     alert_groups: tuple[next_steps.AlertGroup, ...]
     warnings: tuple[str, ...]
+    joins: str
     lock_pause: str | None
-    steps: tuple[next_steps.SetupStep, ...]
+    steps: tuple[setup_steps.SetupStep, ...]
+    is_setup_open: bool
     facts: tuple[facts.SummaryTile, ...]
     backups: copies.BackupTable | None
     year: recovery.RecoveryChart | None
@@ -155,25 +159,27 @@ def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPa
     status = responses.status
     backups = responses.backups
     tests = responses.tests
-    steps = (
-        next_steps.build_setup_steps(status, backups)
-        if backups is not None and is_restore_untested(status)
-        else ()
-    )
+    health = assess_health(status)
+    steps: tuple[setup_steps.SetupStep, ...] = ()
+    # The steps are writes, and the records of a node without a quorum may be outdated.
+    if backups is not None and health.no_quorum_since is None:
+        steps = setup_steps.build_setup_steps(status, health, backups)
     recovery_s = recovery.find_last_recovery_time_s(tests)
-    steps_left = next_steps.describe_remaining_steps(steps)
+    steps_left = setup_steps.describe_remaining_steps(steps)
     backup_table = None
     if backups and backups["snapshots"]:
         backup_table = copies.build_backup_table(backups, 1, _BACKUP_ROWS)
-    alerts = next_steps.build_alert_items(status, now_ms)
+    alerts = next_steps.build_alert_items(health.alerts, now_ms)
     return OverviewPage(
-        verdict=summarize_health(status, now_ms, steps_left=steps_left, recovery_s=recovery_s),
+        verdict=summarize_health(health, now_ms, steps_left=steps_left, recovery_s=recovery_s),
         alert_count=len(alerts),
         alert_groups=next_steps.group_alerts(alerts),
-        warnings=tuple(status["warnings"]),
+        warnings=health.warnings,
+        joins=describe_recent_joins(status.get("alerts", ()), now_ms / 1000),
         lock_pause=describe_lock_pause(status),
         steps=steps,
-        facts=_build_overview_summary_tiles(responses, now_ms),
+        is_setup_open=bool(steps_left),
+        facts=_build_overview_summary_tiles(responses, health, now_ms),
         backups=backup_table,
         year=recovery.build_recovery_chart(tests, now_ms) if tests else None,
         nodes=_build_member_rows(responses, now_ms),
@@ -186,17 +192,17 @@ def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPa
 
 
 def _build_overview_summary_tiles(
-    responses: OverviewResponses, now_ms: int
+    responses: OverviewResponses, health: Health, now_ms: int
 ) -> tuple[facts.SummaryTile, ...]:
-    nodes = facts.summarize_nodes(responses.status)
+    nodes = facts.summarize_nodes(health)
     backups = responses.backups
     if backups is None:
         return (nodes,)
     next_test = responses.schedule.get("next_test_at") if responses.schedule else None
     return (
         nodes,
-        facts.summarize_newest_backup(responses.status, backups, now_ms),
-        facts.summarize_copies(backups),
+        facts.summarize_newest_backup(responses.status, health, backups, now_ms),
+        facts.summarize_copies(health, backups),
         facts.summarize_restore_test(responses.status, backups, responses.tests, next_test, now_ms),
     )
 

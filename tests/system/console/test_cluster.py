@@ -84,7 +84,7 @@ def test_open_console_tracks_cluster_from_start_to_total_loss(
         page.wait_for_url("**/overview")
         home = page.url.removesuffix("/overview")
         cookies = page.context.cookies()
-        page.get_by_role("heading", name="Not safe yet.").wait_for()
+        page.get_by_role("heading", name="Accepting writes, with").wait_for()
         # The cluster is still empty.
         _check_accessibility(browser, home, ["/overview", "/backups", "/jobs"], cookies)
         page.goto(home + "/jobs")
@@ -101,7 +101,7 @@ def test_open_console_tracks_cluster_from_start_to_total_loss(
         page.get_by_text("Snapshots only from today").wait_for()
         page.goto(home + "/overview")
         clocks.set("nodes", DAYS_S)  # No backup has run since.
-        page.get_by_role("heading", name="Not safe.").wait_for()
+        page.get_by_role("heading", name="Not safe, with").wait_for()
         _check_node_loss(page, cluster)
 
 
@@ -202,9 +202,9 @@ def _tab_to(page: Any, wanted: str) -> None:
 def _check_node_loss(page: Any, cluster: LocalCluster) -> None:
     """Check the page after the loss of the quorum, and then of all nodes."""
     cluster.kill("node-2", "node-3")
-    page.get_by_role("heading", name="The cluster is read-only").wait_for()
+    page.get_by_role("heading", name="Read-only (no quorum)").wait_for()
     page.get_by_text("Its data is").wait_for()
     cluster.kill("node-1")
     page.clock.fast_forward("00:11")
     page.get_by_text("No response from the cluster since").wait_for()
-    assert page.get_by_role("heading", name="The cluster is read-only").is_visible()
+    assert page.get_by_role("heading", name="Read-only (no quorum)").is_visible()

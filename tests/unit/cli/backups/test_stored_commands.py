@@ -320,7 +320,7 @@ def test_status_exits_10_when_3_2_1_does_not_hold(
     done = cli("backup", "status")
     assert done.code == 10
     assert done.out.startswith("the newest snapshot has too few good copies")
-    assert done.out.splitlines()[3].split() == [
+    assert done.out.split("\n\n")[1].splitlines()[0].split() == [
         *("SNAPSHOT", "REVISION", "SIZE", "NODE'S", "DISK", "NEAR", "FAR", "3-2-1")
     ]
     assert done.out.splitlines()[-1] == "3-2-1: 2 of 3 copies"
@@ -335,7 +335,7 @@ def test_status_exits_10_when_3_2_1_does_not_hold(
 
 
 def test_status_shows_the_last_restore_test(cli: Cli, served: ServedNode, names: list[str]) -> None:
-    assert "restore test" not in cli("backup", "status").out
+    assert "last restore test" not in cli("backup", "status").out
     test = RestoreTest(0, 1, Verdict.FAILED, names[0], error="acl: nobody may manage the cluster")
     served.node.backups.change(RESTORE_TESTS.prefix + test.name, lambda _: test)
     expected = (

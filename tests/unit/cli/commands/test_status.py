@@ -22,10 +22,18 @@ from heroctl_core.server.metrics import render_exposition
 from heroctl_core.values.alerts import AlertProblem
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.polling import wait
+from tests.harness.samples.backup_history import seed_backups, seed_restore_tests
 from tests.harness.sites.empty_site import EmptySite, find_loopback_addresses
 
 Cli = Callable[..., Any]
 NOW_MS = 1_790_000_000_000
+
+
+@pytest.fixture
+def tested_backups(served: ServedNode) -> None:
+    """Finish the node's setup, without which it is not healthy."""
+    seed_backups(served.node, days=1)
+    seed_restore_tests(served.node)
 
 
 def test_cause_is_printed_before_its_effect(
@@ -36,7 +44,7 @@ def test_cause_is_printed_before_its_effect(
     replicator.go_read_only()
     full = replace(replicator.status(), warnings=("no space left for the log",))
     monkeypatch.setattr(replicator, "status", lambda: full)
-    cause, effect = cli("status").err.splitlines()
+    cause, effect, _advice = cli("status").err.splitlines()
     assert cause == "warning: no space left for the log"
     assert effect.startswith("warning: no quorum: mode is READ_ONLY")
 
@@ -91,6 +99,7 @@ def parse_fields(text: str) -> dict[str, str]:
     return dict(re.findall(r"^(\S.*?)  +(.*)$", text.partition("\nMEMBER")[0], re.MULTILINE))
 
 
+@pytest.mark.usefixtures("tested_backups")
 def test_status_leads_with_health_members_and_recovery_point(cli: Cli, served: ServedNode) -> None:
     fields = parse_fields(cli("status").out)
     assert list(fields)[:3] == ["health", "members", "recovery point"]
@@ -257,6 +266,7 @@ def test_forced_bootstrap_is_not_suggested_for_another_cause(
         ("", "0.9.0", False),
     ],
 )
+@pytest.mark.usefixtures("tested_backups")
 def test_members_more_than_one_release_apart_cause_a_warning(
     cli: Cli, served: ServedNode, older: str, newer: str, is_apart: bool
 ) -> None:
@@ -280,6 +290,7 @@ def outage_alerts(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("outage_alerts")
+@pytest.mark.usefixtures("tested_backups")
 def test_alerts_of_an_outage_that_has_just_ended_are_omitted(cli: Cli, served: ServedNode) -> None:
     lose_majority(served, connected=True, mode=Mode.NORMAL, warnings=())
     assert parse_fields(cli("status").out)["health"] == "healthy"

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.console import facts, next_steps, web
-from heroctl_cli.console.health_summary import summarize_health
+from heroctl_cli.cluster.health import assess_health
+from heroctl_cli.console import facts, setup_steps, web
 from heroctl_cli.console.page import PageRequest
 from heroctl_cli.console.pages import access, locks
 from heroctl_cli.console.pages import backups as backups_page
@@ -26,6 +26,7 @@ from heroctl_core.server.status import Status
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.samples.backup_history import seed_backups, seed_restore_tests
+from tests.harness.samples.cluster_status import make_status
 
 NOW_MS = 1_790_000_000_000
 READ_SHOP = {"resource": "*", "name": "shop-*", "actions": ["read", "list"]}
@@ -39,25 +40,6 @@ def open_console(served: ServedNode, *rules: dict[str, Any]) -> Iterator[Console
         browser = ConsoleBrowser(link)
         browser.log_in()
         yield browser
-
-
-def make_status(*connected: bool, **changes: Any) -> dict[str, Any]:
-    members = [
-        {"name": f"n{number}", "voter": True, "is_connected": is_connected}
-        for number, is_connected in enumerate(connected, 1)
-    ]
-    return {
-        "cluster_id": "c" * 32,
-        "role": "follower",
-        "has_quorum": True,
-        "fencing": "serving",
-        "is_paused": False,
-        "mode_since": "2026-09-21T04:11:00Z",
-        "members": members,
-        "recovery_point": {"seconds": 8, "offsite": True, "at_most": False},
-        "restore_tested_at": "2026-09-14T04:00:09Z",
-        **changes,
-    }
 
 
 def split_with_shell(command: str) -> list[str]:
@@ -185,7 +167,10 @@ def test_status_warnings_prevent_all_is_well(served: ServedNode, browser: Consol
     assert "Healthy." in browser.get("/overview").text
     served.node.acl.policies.put("anonymous", [{"resource": "*", "name": "*", "actions": ["*"]}])
     text = browser.get("/overview").text
-    assert "Safe, with 1 warning." in text and "Warning: callers without a token may" in text
+    assert (
+        "Accepting writes, with 1 warning." in text
+        and "Warning: callers without a token may" in text
+    )
 
 
 def test_no_backup_is_announced_without_a_quorum(
@@ -216,40 +201,9 @@ def test_task_that_cannot_run_has_no_next_run(
     assert next_run.state is not None and next_run.state.label == reason
 
 
-@pytest.mark.parametrize(
-    ("status", "headline", "ending"),
-    [
-        (
-            make_status(True, False, False, False, False, has_quorum=False),
-            "The cluster is read-only",
-            "It cannot reach four of five nodes. Start or reconnect two of them.",
-        ),
-        (
-            make_status(True, True, False, has_quorum=False),
-            "The cluster is read-only",
-            "Check the nodes' disks and network.",
-        ),
-        (
-            make_status(True, alerts=[{"severity": "critical", "name": "state_differs"}]),
-            "Not safe",
-            "of changes.",
-        ),
-        (
-            make_status(True, recovery_point={"seconds": None, "offsite": True}),
-            "Not safe",
-            "there is no backup offsite.",
-        ),
-    ],
-)
-def test_verdict_of_a_degraded_cluster(status: dict[str, Any], headline: str, ending: str) -> None:
-    result = summarize_health(status, NOW_MS)
-    assert result.state.label == headline
-    assert "".join(part.text for part in result.sentence).endswith(ending)
-
-
 def test_first_step_counts_members_that_are_down() -> None:
     for status in (make_status(True, True, False), make_status(True, True, True, False, False)):
-        step = next_steps.build_setup_steps(status, {"next_run": None})[0]
+        step = setup_steps.build_setup_steps(status, assess_health(status), {"next_run": None})[0]
         assert not step.is_done and step.text.endswith("They stop if one more node fails.")
 
 
@@ -259,7 +213,20 @@ def test_backup_without_a_confirmed_copy_is_not_the_newest() -> None:
         {"created_at": "2026-09-11T03:00:00Z", "copies": {"local@n1": "ok"}},
     ]
     backups = {"next_run": None, "snapshots": snapshots}
-    assert facts.summarize_newest_backup(make_status(True), backups, NOW_MS).value == "10 days old"
+    status = make_status(True)
+    tile = facts.summarize_newest_backup(status, assess_health(status), backups, NOW_MS)
+    assert tile.value == "10 days old"
+
+
+def test_backups_without_a_record_or_a_check_are_not_called_missing() -> None:
+    """A restored cluster learns of the stored backups later, and verifies them after that."""
+    status = make_status(recovery_point=None)
+    health = assess_health(status)
+    backups: Any = {"next_run": None, "snapshots": [], "lacks": ["0 of 3 copies"]}
+    assert facts.summarize_newest_backup(status, health, backups, NOW_MS).value == "Unknown"
+    assert facts.summarize_copies(health, backups).value == "Unknown"
+    backups["snapshots"] = [{"copies": {"far": "unverified"}, "errors": {}}]
+    assert facts.summarize_copies(health, backups).value == "Not verified yet"
 
 
 def test_copy_of_a_node_that_never_had_a_quorum_is_not_called_fresh(

@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.console import charts, copies, facts, next_steps, recovery
+from heroctl_cli.cluster.health import assess_health
+from heroctl_cli.console import charts, copies, facts, next_steps, recovery, setup_steps
+from tests.harness.samples import cluster_status
 
 NOW = datetime(2026, 12, 23, 7, 12, tzinfo=UTC)
 NOW_MS = int(NOW.timestamp() * 1000)
@@ -16,13 +18,16 @@ PLACES = {"near": {"offsite": False}, "far": {"offsite": True}}
 
 def make_status(*connected: bool, has_quorum: bool = True) -> dict[str, Any]:
     """Return the status of a cluster with these voters and one disconnected learner."""
-    members = [{"name": "n", "voter": True, "is_connected": item} for item in connected]
-    learner = {"name": "l", "voter": False, "is_connected": False}
-    return {"members": [*members, learner], "has_quorum": has_quorum, "alerts": []}
+    status: dict[str, Any] = cluster_status.make_status(*connected, has_quorum=has_quorum)
+    status["members"].append({**cluster_status.make_member("l", False), "voter": False})
+    return status
+
+
+HEALTHY = assess_health(make_status(True))
 
 
 @pytest.mark.parametrize(
-    ("cluster_status", "value", "note", "tone"),
+    ("status", "value", "note", "tone"),
     [
         (
             make_status(True, True, True),
@@ -42,14 +47,14 @@ def make_status(*connected: bool, has_quorum: bool = True) -> dict[str, Any]:
         ),
         (
             make_status(True, False, False, has_quorum=False),
-            *("1 of 3 online", "Writes have stopped until 2 are online.", "bad"),
+            *("1 of 3 online", "This node accepts no writes.", "bad"),
         ),
     ],
 )
 def test_node_summary_states_how_many_nodes_may_fail(
-    cluster_status: Any, value: str, note: str, tone: str
+    status: Any, value: str, note: str, tone: str
 ) -> None:
-    fact = facts.summarize_nodes(cluster_status)
+    fact = facts.summarize_nodes(assess_health(status))
     assert (fact.value, fact.note, fact.tone) == (value, note, tone)
 
 
@@ -83,7 +88,7 @@ def test_copy_summary_shows_where_the_newest_backup_is(
     states: dict[str, str], lacks: list[str], value: str, note: str
 ) -> None:
     data = {"snapshots": [make_snapshot(**states)], "lacks": lacks, "destinations": PLACES}
-    fact = facts.summarize_copies(data)
+    fact = facts.summarize_copies(HEALTHY, data)
     assert (fact.value, fact.note) == (value, note)
     assert fact.tone == {"3-2-1 rule met": "ok", "1 of 3": "bad", "2 of 3": "warn"}[value]
     node, near, far = fact.copies
@@ -103,7 +108,7 @@ def test_pending_copies_are_only_a_warning() -> None:
     """Every backup is in this state for a few seconds."""
     newest = make_snapshot(near="pending", far="pending")
     data = {"snapshots": [newest], "lacks": ["1 of 3 copies"], "destinations": PLACES}
-    assert facts.summarize_copies(data).tone == "warn"
+    assert facts.summarize_copies(HEALTHY, data).tone == "warn"
 
 
 @pytest.mark.parametrize(
@@ -173,7 +178,7 @@ def test_alert_is_formatted_as_sentences() -> None:
     away = {**alert, "subject": "node-3", "what": "node-3 has not answered", "cause": ""}
     older = {key: alert[key] for key in ("severity", "name", "subject")}
     older |= {"text": "no backup", "action": "make one"}
-    first, second, third = next_steps.build_alert_items({"alerts": [alert, away, older]}, NOW_MS)
+    first, second, third = next_steps.build_alert_items([alert, away, older], NOW_MS)
     assert first.title == "The backup of today 03:00 did not get to near"
     assert first.text == "Access denied. Mend it."
     assert (first.since, first.acknowledgement) == (
@@ -194,17 +199,16 @@ def test_reload_command_is_offered_only_under_systemd(
     overrides: dict[str, bool], text: str, commands: tuple[str, ...]
 ) -> None:
     """Nodes in `heroctl dev` and in containers must restart to read a changed server.yaml."""
-    first = next_steps.build_setup_steps(
-        {**make_status(True, True, True), **overrides}, {"next_run": None}
+    status: Any = {**make_status(True, True, True), "restore_tested_at": None, **overrides}
+    step = setup_steps.build_setup_steps(status, assess_health(status), {"next_run": None})[2]
+    assert (text in step.text, step.commands[-1:]) == (True, commands)
+
+
+def test_setup_steps_neither_tick_an_offline_node_nor_repeat_the_command_of_an_alert() -> None:
+    status: Any = make_status(True, True, False)
+    status["alerts"] = [cluster_status.make_alert("key_not_copied")]
+    nodes, key, *_ = setup_steps.build_setup_steps(
+        status, assess_health(status), {"next_run": None}
     )
-    assert (text in first[2].text, first[2].commands) == (True, commands)
-
-
-def test_setup_steps_neither_tick_an_offline_node_nor_repeat_an_alert() -> None:
-    status = {
-        **make_status(True, True, False),
-        "alerts": [{"name": "key_not_copied", "severity": "warning"}],
-    }
-    nodes, *others = next_steps.build_setup_steps(status, {"next_run": None})
-    assert (nodes.title, nodes.is_done) == ("Bring n back", False)
-    assert not [step for step in others if "cluster key" in step.title]
+    assert (nodes.title, nodes.is_done) == ("Bring n3 back", False)
+    assert (key.is_required, key.is_done, key.commands) == (True, False, ())

@@ -1,4 +1,4 @@
-"""The health verdict for each state of the cluster."""
+"""The sentences below the console's headline."""
 
 from __future__ import annotations
 
@@ -7,89 +7,55 @@ from typing import Any
 
 import pytest
 
+from heroctl_cli.cluster.health import assess_health
 from heroctl_cli.console.health_summary import summarize_health
+from tests.harness.samples.cluster_status import make_alert, make_status
 
 NOW = datetime(2026, 12, 23, 7, 12, tzinfo=UTC)
 NOW_MS = int(NOW.timestamp() * 1000)
-OFFSITE_POINT = {"seconds": 8, "offsite": True, "at_most": False}
-CRITICAL = {"severity": "critical"}
-WARNING = {"severity": "warning"}
-
-
-def make_status(**changes: Any) -> dict[str, Any]:
-    """Return the status of a healthy cluster, with the given fields replaced."""
-    members = [{"voter": True, "is_connected": True}] * 3
-    return {
-        "cluster_id": "c" * 32,
-        "role": "follower",
-        "has_quorum": True,
-        "fencing": "serving",
-        "is_paused": False,
-        "mode_since": "2026-12-23T04:11:00Z",
-        "members": members,
-        "alerts": [],
-        "recovery_point": OFFSITE_POINT,
-        "restore_tested_at": "2026-12-14T04:00:09Z",
-        **changes,
-    }
-
-
-TWO_OF_THREE_DOWN = [{"voter": True, "is_connected": each} for each in (True, False, False)]
-LOSS = "If the whole site were lost now, you would lose the last 8 seconds of changes."
+OFFSITE_POINT = {"seconds": 8, "offsite": True, "at_most": False, "text": ""}
+LOSS = "If the whole site were lost now, you would lose the last 8 seconds of changes"
+NO_MAJORITY = "This node cannot reach a majority of the voters. It has had no quorum since 04:11"
+CRITICAL = make_alert("state_differs")
 
 
 @pytest.mark.parametrize(
-    ("overrides", "tone", "label", "sentence"),
+    ("status", "sentence"),
     [
         (
-            {
-                "has_quorum": False,
-                "is_paused": True,
-                "members": TWO_OF_THREE_DOWN,
-                "alerts": [CRITICAL],
-            },
-            *("bad", "The cluster is read-only"),
+            make_status(True, False, False, has_quorum=False, is_paused=True, alerts=[CRITICAL]),
+            f"{NO_MAJORITY}, and needs one of the two that are missing. {LOSS}.",
+        ),
+        (
+            make_status(True, *[False] * 4, has_quorum=False),
+            f"{NO_MAJORITY}, and needs two of the four that are missing. {LOSS}.",
+        ),
+        (make_status(True, False, has_quorum=False), f"{NO_MAJORITY}, and needs n2. {LOSS}."),
+        (
+            make_status(True, True, False, has_quorum=False, mode_since="2026-12-22T23:11:00Z"),
+            f"This node has no leader. It has had no quorum since yesterday 23:11. {LOSS}.",
+        ),
+        (
+            make_status(is_paused=True, alerts=[CRITICAL]),
+            f"Backups, alerts and expiry are suspended. {LOSS}.",
+        ),
+        (
+            make_status(True, True, False, alerts=[CRITICAL], restore_tested_at=None),
+            f"The cluster still accepts writes. {LOSS}.",
+        ),
+        (make_status(restore_tested_at=None), f"No restore test has passed yet. {LOSS}."),
+        (
+            make_status(alerts=[make_alert("key_not_copied")]),
             (
-                "This node has had no quorum since 04:11. It cannot reach two of three nodes. "
-                "Start or reconnect one of them."
+                f"No copy of the cluster key is confirmed. {LOSS}, "
+                "provided that a copy of the cluster key survives."
             ),
         ),
-        (
-            {"has_quorum": False, "mode_since": "2026-12-22T23:11:00Z"},
-            *("bad", "The cluster is read-only"),
-            "There has been no leader since yesterday 23:11. Check the nodes' disks and network.",
-        ),
-        (
-            {"is_paused": True, "alerts": [CRITICAL]},
-            *("warn", "Paused since the restore"),
-            "Backups, alerts and expiry are suspended until you run heroctl cluster resume.",
-        ),
-        (
-            {"alerts": [WARNING, CRITICAL], "restore_tested_at": None},
-            *("bad", "Not safe"),
-            f"{LOSS} The cluster itself is healthy.",
-        ),
-        (
-            {"fencing": "unconfirmed"},
-            *("warn", "Unconfirmed since the restore"),
-            "Backups are on hold until the old cluster is known to be gone. See heroctl status.",
-        ),
-        (
-            {"restore_tested_at": None, "alerts": [WARNING]},
-            *("warn", "Not safe yet", LOSS),
-        ),
-        ({"alerts": [WARNING]}, "warn", "Safe, with 1 warning", LOSS),
-        ({"alerts": [WARNING] * 2}, "warn", "Safe, with 2 warnings", LOSS),
-        ({"members": TWO_OF_THREE_DOWN[:2]}, "warn", "Safe, with 1 node unreachable", LOSS),
-        ({}, "ok", "Healthy", LOSS),
+        (make_status(), f"{LOSS}."),
     ],
 )
-def test_most_severe_condition_determines_the_verdict(
-    overrides: dict[str, Any], tone: str, label: str, sentence: str
-) -> None:
-    """A missing quorum outranks backups, and a cluster without a restore test is never safe."""
-    result = summarize_health(make_status(**overrides), NOW_MS)
-    assert (result.state.tone, result.state.label) == (tone, label)
+def test_most_severe_condition_is_explained(status: Any, sentence: str) -> None:
+    result = summarize_health(assess_health(status), NOW_MS)
     assert "".join(part.text for part in result.sentence) == sentence
 
 
@@ -129,16 +95,15 @@ def test_most_severe_condition_determines_the_verdict(
 def test_recovery_point_is_stated_with_the_loss_in_bold(
     point: dict[str, Any], sentence: str
 ) -> None:
-    result = summarize_health(
-        make_status(recovery_point={**OFFSITE_POINT, **point}), NOW_MS
-    ).sentence
-    assert "".join(part.text for part in result) == sentence
+    health = assess_health(make_status(recovery_point={**OFFSITE_POINT, **point}))
+    result = summarize_health(health, NOW_MS).sentence
+    assert "".join(part.text for part in result).endswith(sentence)
     assert len([part for part in result if part.is_bold]) == 1
 
 
-def test_verdict_is_unknown_without_backup_fields() -> None:
-    """A node omits them in its first seconds, or if it runs an older release."""
-    older = make_status()
-    for key in ("alerts", "recovery_point", "restore_tested_at"):
-        del older[key]
-    assert summarize_health(older, NOW_MS).state.label == "Not known yet"
+@pytest.mark.parametrize("field", ["recovery_point", "restore_tested_at"])
+def test_verdict_is_unknown_without_backup_fields(field: str) -> None:
+    """A node omits them in its first seconds."""
+    status = make_status()
+    del status[field]
+    assert summarize_health(assess_health(status), NOW_MS).state.tone == "none"

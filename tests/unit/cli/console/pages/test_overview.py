@@ -37,6 +37,11 @@ def trigger_alerts(node: MemoryNode) -> Alerts:
         archives=tuple(node.backups.archives()),
     )
     facts = replace(facts, backups=backups, silent={"<b>node-3": 10_800.0})
+    raft = node.replicator.status()
+    silent = replace(raft.members[0], name="<b>node-3", member_id="b" * 32, connected=False)
+    get_status = node.status
+    raft = replace(raft, members=(*raft.members, silent))
+    node.status = lambda: replace(get_status(), raft=raft)
     acknowledgements = Acknowledgements(node.backups, CLUSTER)
     node.alerts = Alerts(
         node.replicator, lambda _: facts, acknowledgements, (), Path("unused"), SystemClock(),
@@ -49,12 +54,12 @@ def trigger_alerts(node: MemoryNode) -> Alerts:
 def test_new_cluster_shows_the_setup_steps(served: ServedNode, browser: ConsoleBrowser) -> None:
     assert_page_contains(
         browser.get("/overview"),
-        "Not safe yet. If the whole site were lost now, you would lose everything : "
-        "there is no backup",
+        "Accepting writes, with setup steps left. No restore test has passed yet.",
+        "If the whole site were lost now, you would lose everything : there is no backup",
         "Four steps are left.",
         "1 Run three nodes",
         "heroctl key confirm recovery-kit.txt",
-        "Done: Backup destinations are configured Backups are stored at near and far.",
+        "Done: Backup destinations are configured Backups go to near and far.",
         "heroctl backup run && heroctl backup test --run",
         "of at most 2.1 GB. Memory needed: 400.0 MB",
     )
@@ -94,8 +99,8 @@ def test_alerts_show_causes_and_commands_and_can_be_acknowledged(
     assert_page_contains(
         page,
         "Overview 4 alerts",
-        "Not safe. If the whole site were lost now, you would lose the last 2 days of changes.",
-        "The cluster itself is healthy.",
+        "Not safe, with 4 alerts. The cluster still accepts writes.",
+        "If the whole site were lost now, you would lose the last 2 days of changes.",
         "critical: No snapshot was verified for 2 days",
         "near: access denied; far: access denied.",
         "heroctl backup doctor",
@@ -121,9 +126,7 @@ def test_overview_is_available_without_a_quorum(
     seed_restore_tests(served.node)
     served.node.replicator.go_read_only()
     page = browser.get("/overview")
-    assert_page_contains(
-        page, "The cluster is read-only.", "Writes have stopped, although a majority", "Today"
-    )
+    assert_page_contains(page, "Read-only (no quorum).", "This node accepts no writes.", "Today")
 
 
 def test_restricted_token_sees_a_reduced_overview(served: ServedNode) -> None:

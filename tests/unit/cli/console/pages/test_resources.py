@@ -157,7 +157,7 @@ def test_page_shows_local_data_and_a_warning_without_a_quorum(
     served.node.replicator.go_read_only()
     page = browser.get("/jobs")
     assert page.status == 200
-    assert "The cluster is read-only" in page.text
+    assert "Read-only (no quorum)" in page.text
     assert "pay-api" in page.text
 
 
