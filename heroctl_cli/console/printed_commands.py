@@ -46,7 +46,7 @@ def add_selection(text: str, selection: ClusterSelection) -> str:
 
 def describe_requirements(command: str) -> str:
     """Say what a command line needs besides access to the API, or return "" if that is enough."""
-    if command.startswith(("systemctl ", "heroctl server ")):
+    if command.startswith("heroctl server ") or not command.startswith("heroctl "):
         return "Run this on the node’s machine."
     for match in _COMMAND.finditer(command):
         name, arguments, target = _parse_command(match)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import signal
 import subprocess
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
@@ -97,6 +98,16 @@ class Minio:
         if self._process is not None:
             self._process.kill()
             self._process.wait()
+
+    @contextmanager
+    def pause(self) -> Iterator[None]:
+        """Stop the server for the block, so that requests wait for it."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
 
     def client(self, service: str = "s3") -> Any:
         """Return a boto3 client with all permissions."""

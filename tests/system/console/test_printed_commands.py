@@ -1,0 +1,203 @@
+"""The commands that the console prints, run in a terminal that would reach another cluster."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, Page, expect
+
+from heroctl_cli.main import run
+from heroctl_core import ControlPlane
+from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
+from tests.harness.cli.subprocesses import make_environment
+from tests.harness.samples.extension_rows import TENANTS
+from tests.harness.sites.shared_config_nodes import SharedConfigNode
+
+pytestmark = pytest.mark.system
+
+CONFIRMED = ("--yes", "--confirm-cluster", "prod")
+expect.set_options(timeout=30_000)
+
+
+@dataclass(frozen=True)
+class Site:
+    """A running cluster of one node, with continuous backup."""
+
+    node: SharedConfigNode
+    plane: ControlPlane
+    token_file: Path
+
+    @property
+    def addr(self) -> str:
+        return f"http://{self.node.blocks['api']['listen']}"
+
+
+@contextmanager
+def _run_site(folder: Path) -> Iterator[Site]:
+    node = SharedConfigNode(folder)
+    backup = node.back_up_to("near", continuous={"every_s": 1})["backup"]
+    node.write(backup=node.blocks["backup"] | backup)
+    with ControlPlane.open(node.file, bootstrap=True, socket=True, extensions=[TENANTS]) as plane:
+        site = Site(node, plane, folder / "token")
+        site.token_file.touch(0o600)
+        site.token_file.write_text(str(plane.acl.bootstrap().text))
+        plane.backups.run()
+        yield site
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with _run_site(tmp_path_factory.mktemp("site") / "n") as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def other(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    """Run another cluster of the same name."""
+    with _run_site(tmp_path_factory.mktemp("other") / "n") as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with launch_chromium() as chromium:
+        yield chromium
+
+
+@contextmanager
+def _open_console(browser: Browser, *options: str, **variables: str) -> Iterator[Page]:
+    command = [sys.executable, "-m", "heroctl_cli", "ui", *options]
+    env = make_environment(DISPLAY="", WAYLAND_DISPLAY="", **variables)
+    with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, text=True) as console:
+        assert console.stdout is not None
+        try:
+            with open_page(browser, width=360) as page:
+                page.goto(console.stdout.readline().strip())
+                page.wait_for_url("**/overview")
+                yield page
+        finally:
+            console.send_signal(signal.SIGINT)
+
+
+@pytest.fixture(scope="module")
+def page(browser: Browser, site: Site) -> Iterator[Page]:
+    token_file = str(site.token_file)
+    with _open_console(browser, "--addr", site.addr, HEROCTL_TOKEN_FILE=token_file) as console:
+        yield console
+
+
+@pytest.fixture(params=["alone", "beside_another_node"])
+def terminal(
+    request: pytest.FixtureRequest, page: Page, other: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Prepare a second terminal as the page says. It has no server.yaml or key of the cluster."""
+    if request.param == "beside_another_node":
+        monkeypatch.setenv("HEROCTL_CONFIG", str(other.node.file))
+    _visit(page, "/backups")
+    for assignment in shlex.split(page.locator("#credentials code").inner_text())[1:]:
+        monkeypatch.setenv(*assignment.split("=", 1))
+
+
+def _visit(page: Page, path: str) -> None:
+    page.goto("/".join(page.url.split("/")[:3]) + path)
+
+
+def _find_command(page: Page, text: str) -> str:
+    return page.locator(".cmd code", has_text=text).last.text_content() or ""
+
+
+def _run(command: str, *more: str) -> None:
+    for part in command.split(" && "):
+        program, *words = shlex.split(part)
+        assert (program, run([*words, *more])) == ("heroctl", 0), part
+
+
+def _open_newest_undo_page(page: Page) -> None:
+    _visit(page, "/audit")
+    page.locator("main a[href^='/audit/']").first.click()
+    expect(page.locator("h1")).to_contain_text("Undo revision")
+
+
+@pytest.mark.usefixtures("terminal")
+def test_undo_commands(page: Page, site: Site) -> None:
+    settings = site.plane.settings
+    settings.put("-rate", 1)
+    settings.put("-rate", 2)
+    _open_newest_undo_page(page)
+    _run(_find_command(page, "revert"))
+    assert settings.get("-rate").value == 1
+
+    settings.delete("-rate")
+    _open_newest_undo_page(page)
+    _run(_find_command(page, "restore-object"))
+    assert settings.get("-rate").value == 1
+
+    tenants = TENANTS.bind(site.plane)
+    tenants.call({"a": 1, "b heroctl status": 2})
+    tenants.call({"a": None, "b heroctl status": 3})
+    _open_newest_undo_page(page)
+    expect(page.locator(".cmd")).to_have_count(1)
+    expect(page.locator("main h2")).to_have_text("2 rows of ext-tenants")
+    _run(_find_command(page, "restore-object"))
+    assert [tenants.get("a"), tenants.get("b heroctl status")] == [1, 2]
+
+
+@pytest.mark.usefixtures("terminal")
+def test_restore_commands(page: Page, site: Site) -> None:
+    site.plane.settings.put("state", "good")
+    site.plane.backups.run()
+    site.plane.settings.put("state", "bad")
+    _visit(page, "/backups")
+    _run(_find_command(page, "--dry-run"))
+    _run(_find_command(page, "--online"), *CONFIRMED)
+    assert site.plane.settings.get("state").value == "good"
+
+
+def test_setup_commands(
+    page: Page, site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HEROCTL_TOKEN_FILE", str(site.token_file))
+    monkeypatch.chdir(tmp_path)
+    _visit(page, "/overview")
+    assert find_accessibility_problems(page) == []
+    assert site.token_file.read_text() not in page.content()
+    assert "--addr" not in _find_command(page, " join ")
+    for name in ("KIT", "recovery-kit.txt"):
+        shutil.copy(site.node.key_file, name)
+    _run(_find_command(page, "key confirm"))
+    _visit(page, "/secrets")
+    expect(page.locator("main")).to_contain_text(f"heroctl secret put --addr {site.addr} -f FILE")
+
+
+@pytest.mark.parametrize("variable", ["HEROCTL_CONTEXT", "HEROCTL_CONFIG"])
+def test_cluster_from_the_environment_is_named(
+    browser: Browser,
+    site: Site,
+    other: Site,
+    variable: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    (tmp_path / "heroctl").mkdir()
+    context = f"contexts: {{prod: {{addr: '{site.addr}', token_file: {site.token_file}}}}}"
+    (tmp_path / "heroctl/config.yaml").write_text(context)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    value = "prod" if variable == "HEROCTL_CONTEXT" else str(site.node.file)
+    site.plane.settings.put(variable, 1)
+    site.plane.settings.put(variable, 2)
+    with _open_console(browser, **{variable: value}) as page:
+        _open_newest_undo_page(page)
+        expect(page.locator("#credentials")).to_have_count(0)
+        command = _find_command(page, "revert")
+    monkeypatch.setenv("HEROCTL_ADDR", other.addr)
+    _run(command)
+    assert site.plane.settings.get(variable).value == 1
