@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Final
 
@@ -79,6 +79,8 @@ def build_backup_panel(
     ]
     is_only_on_nodes = all(copy.tone != "ok" for copy in backup.copies[1:])
     if is_only_on_nodes and backup.nodes and node not in backup.nodes:
+        condition = "It works once a destination has this backup."
+        methods[:-1] = [replace(each, text=f"{each.text} {condition}") for each in methods[:-1]]
         methods.append(_build_disk_method(backup, node))
     title = f"Restore the backup of {label}"
     return RestorePanel(title, backup.name, preview, tuple(methods), is_only_on_nodes)
