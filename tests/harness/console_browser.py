@@ -38,6 +38,7 @@ class ConsoleBrowser:
 
     link: str
     headers: dict[str, str] = field(default_factory=dict)
+    timeout_s: float = 30
 
     def log_in(self) -> ConsoleResponse:
         """Open the login link and keep the session cookie."""
@@ -57,7 +58,7 @@ class ConsoleBrowser:
     def _send_request(
         self, method: str, path: str, body: str | None, headers: dict[str, str]
     ) -> ConsoleResponse:
-        connection = HTTPConnection(urlsplit(self.link).netloc, timeout=30)
+        connection = HTTPConnection(urlsplit(self.link).netloc, timeout=self.timeout_s)
         try:
             connection.request(method, path, body, {**self.headers, **headers})
             response = connection.getresponse()

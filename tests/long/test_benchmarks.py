@@ -59,6 +59,7 @@ RUNS: Final = {
     "network": SmallRun(omitted="embedded_(?!disk)"),
     "online": SmallRun(),
     "overload": SmallRun("--seconds 1"),
+    "preview": SmallRun(),
     "pysyncobj": SmallRun(),
     "python": SmallRun(),
     "redeploy": SmallRun("--deploys 2"),
