@@ -30,7 +30,12 @@ def build_disaster_method(
         return RestoreMethod(title, text, f"heroctl snapshot restore {shell_quote(backup.name)}")
     for destination in sorted(destinations.values(), key=lambda each: not each["offsite"]):
         if command := destination.get("recover_command"):
-            text = "Run this on one new machine. It asks for the kit and restores the latest state."
+            text = (
+                "Run this on one new machine. It asks for the kit and any access key, and restores "
+                "the latest state."
+            )
+            if len(destinations) > 1:
+                text += " If another destination is lost too, add --allow-older."
             return RestoreMethod(title, text, command)
     text = (
         "This restores the latest state on a machine that has server.yaml and the cluster key. "
