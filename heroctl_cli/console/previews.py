@@ -140,7 +140,7 @@ def request_dry_run(client: Client, point: RestorePoint) -> PlanSummary:
     """Send the requests of `heroctl snapshot restore --online --dry-run`, and summarize the plan.
 
     Raises:
-        RecoveryError: The restore would be refused.
+        RecoveryError: The restore would be refused, or would return the state of an earlier time.
     """
     client = client.within(TRANSFER_TIMEOUT_S)
     if isinstance(point, str):
@@ -150,17 +150,13 @@ def request_dry_run(client: Client, point: RestorePoint) -> PlanSummary:
     directory = find_temp_dir()
     with wrap_os_errors(directory), TemporaryFile(dir=directory) as archive:
         export = transfers.download_export(client, {"at_ms": point}, archive)
+        if losses := export.get("possible_loss"):
+            raise RecoveryError(f"the state of this time is not stored: {'; '.join(losses)}")
         size_bytes = archive.tell()
         archive.seek(0)
         query = {"archive_name": export["name"], "dry_run": True}
         plan = transfers.upload_archive(client, query, archive, size_bytes)
-    losses = export.get("possible_loss", [])
-    warnings = (
-        *(f"Possible data loss: {loss}" for loss in losses),
-        *(warning for warning in export["warnings"] if warning not in losses),
-        *list_plan_warnings(plan, is_rollback=True),
-    )
-    return summarize_plan(plan, warnings)
+    return summarize_plan(plan, [*export["warnings"], *list_plan_warnings(plan, is_rollback=True)])
 
 
 def summarize_plan(plan: PlanJson, warnings: Sequence[str]) -> PlanSummary:

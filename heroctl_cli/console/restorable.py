@@ -41,7 +41,7 @@ class RestorableTimes:
         """
         for span in self.ranges:
             if span.first_at <= at <= (span.last_at or span.first_at):
-                return span.has_changes or None
+                return span.has_changes
             if span.first_at <= at and (span is self.ranges[0] or span.last_at is None):
                 return None
         return False if self.ranges else None

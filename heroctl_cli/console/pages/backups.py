@@ -125,7 +125,8 @@ class BackupsPageLoader:
             return RestoreChoice(problem=error.message)
         is_in_range = None if check.times is None else check.times.includes(rfc3339(at_ms))
         if is_in_range is False:
-            return RestoreChoice(problem="This time is outside the restorable ranges.")
+            problem = "The state of this time is not stored. Choose another time, or a backup."
+            return RestoreChoice(problem=problem)
         preview = self._previews.load(cluster, at_ms, now_ms, request.query.get("plan"))
         return RestoreChoice(
             build_time_panel(at_ms, preview, now_ms, is_in_range=bool(is_in_range))

@@ -203,7 +203,7 @@ def test_time_field_survives_refreshes_and_a_wrong_time_gets_no_command(
         page.keyboard.type("01 00:00:00")
         expect(page.get_by_label(FIELD)).to_have_value("2020-01-01 00:00:00")
         for text, message in {
-            "2020-01-01 00:00:00": "This time is outside the restorable ranges.",
+            "2020-01-01 00:00:00": "The state of this time is not stored.",
             "2999-01-01T00:00:00Z": "This time is in the future.",
             "2020-02-31 00:00:00": "This is not a valid time.",
             '"><b>10 minutes ago': "This is not a valid time.",

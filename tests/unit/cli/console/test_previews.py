@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from heroctl_cli.backups import transfers
 from heroctl_cli.console import previews
 from heroctl_cli.console.attempts import Attempt
 from heroctl_cli.console.cluster import ClusterApi
@@ -76,6 +77,16 @@ def test_summary_has_every_kind_and_does_not_count_metrics() -> None:
 def test_refused_plan_is_a_failure() -> None:
     with pytest.raises(RecoveryError, match="too new"):
         previews.summarize_plan({**PLAN, "refusals": [{"message": "too new"}]}, ())
+
+
+def test_time_after_the_stored_changes_is_a_failure(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The command would only warn, and restore the state of the last snapshot."""
+    export = {"possible_loss": ["stored changes end at revision 18"]}
+    monkeypatch.setattr(transfers, "download_export", lambda *_: export)
+    with pytest.raises(RecoveryError, match="not stored: stored changes end at revision 18"):
+        previews.request_dry_run(served.client(), 1000)
 
 
 def test_writes_of_an_idle_cluster_leave_the_preview_current(console: Console) -> None:

@@ -13,7 +13,12 @@ from heroctl_cli.cluster.job_output import FailureOutput
 from heroctl_cli.console import rollouts
 from heroctl_cli.console.cluster import ClusterApi
 from heroctl_cli.console.pages.settings import SettingText
-from heroctl_cli.console.restorable import DestinationChecks, summarize_timelines
+from heroctl_cli.console.restorable import (
+    DestinationChecks,
+    RestorableRange,
+    RestorableTimes,
+    summarize_timelines,
+)
 from heroctl_cli.console.versions import FieldDiff, build_version_entries
 from heroctl_cli.main import run
 from heroctl_core.errors import Conflict
@@ -238,6 +243,13 @@ def test_restorable_times_cover_only_the_latest_timeline() -> None:
     assert [item.has_changes for item in times.ranges] == [True, True, False]
     assert (times.ranges[2].first_at, times.ranges[2].last_at) == ("a", "c")
     assert times.problems == ("Gap: 10-12", "Missing key: k", "Warning: w")
+
+
+def test_only_a_time_after_the_newest_range_is_left_to_the_node() -> None:
+    ranges = (RestorableRange("6", "8", "", True), RestorableRange("2", "4", "", False))
+    times = RestorableTimes(ranges, (), "")
+    expected = {"1": False, "3": False, "5": False, "6": True, "8": True, "9": None}
+    assert {at: times.includes(at) for at in expected} == expected
 
 
 def test_destinations_are_listed_again_only_if_the_report_is_out_of_date(
