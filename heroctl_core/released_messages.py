@@ -50,6 +50,9 @@ BACKUPS_OFF: Final = "backups are off; "  # In a recovery point's text, it prece
 UNREADABLE_RECOVERY_POINT: Final = f"unknown: {UNREADABLE_BACKUPS}"
 # This part of a hint is for programs. No command has such an option.
 STALE_READ_HINT: Final = 'to read data that may be outdated, pass consistency="stale"'
+# Without a quorum, the errors of a read and of a write begin with these, and end with the cause.
+READ_REFUSED: Final = "cannot serve a linearizable read: "
+WRITE_REFUSED: Final = "the cluster is read-only: "
 OLD_KEY_NAME: Final = "backup key"  # The plan of a restore calls the cluster key this.
 TOKEN_EXPIRED: Final = "the token has expired"  # noqa: S105 - a decision has no field for this
 ALERT_SEPARATOR: Final = ": "  # Separates a problem from its cause, and advice from commands.
@@ -88,6 +91,11 @@ def strip_location(location: str, error: str) -> str:
 def strip_stale_read_hint(hint: str) -> str:
     """Remove the advice that only a program's read can follow from the hint of an error."""
     return "; ".join(step for step in hint.split("; ") if step != STALE_READ_HINT)
+
+
+def describe_as_refused_write(message: str) -> str:
+    """Reword the error of a read without a quorum, for a user who asked for a write."""
+    return message.replace(READ_REFUSED, WRITE_REFUSED, 1)
 
 
 def parse_unknown_route(message: str) -> str | None:

@@ -7,18 +7,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from heroctl_core import Client
 from heroctl_core.base.clock import SystemClock
-from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
+from heroctl_core.errors import HeroctlError
 
 from ..cluster.selection import ClusterSelection
 from . import guards
 from .cluster import ClusterApi
+from .failures import MessagePage, build_error_page, build_failed_action_page
 from .layout import Sidebar, build_sidebar, describe_local_state_age
 from .page import ConsolePage, PageRequest
 from .pages import (
@@ -38,10 +39,10 @@ from .pages import (
     undo,
 )
 from .rendering import render
+from .submissions import ActionResult, FormSubmissions
 
 PageLoader = Callable[[ClusterApi, PageRequest], ConsolePage]
-# A form handler returns a page to show, or None to redirect to the form's own page.
-FormHandler = Callable[[Client, PageRequest], ConsolePage | None]
+FormHandler = Callable[[Client, PageRequest], ActionResult]
 
 # The key is the first path segment and whether a resource name follows it.
 _PAGES: Final[Mapping[tuple[str, bool], PageLoader]] = {
@@ -71,7 +72,7 @@ _ACTIONS: Final[Mapping[tuple[str, bool], FormHandler]] = {
     ("settings", True): settings.change_setting,
     ("secrets", True): secrets.revert_secret,
 }
-_ERROR_TITLES: Final = {"denied": "Permission denied", "not_found": "Not found"}
+_EMPTY_PAGE: Final = ConsolePage("", "base.html", None)
 _HOME_PATH: Final = "/overview"
 _CONTENT_TYPES: Final = {
     ".css": "text/css; charset=utf-8",
@@ -96,14 +97,6 @@ class ConsoleResponse:
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class MessagePage:
-    """The model of a page that shows a short message and a suggested next step."""
-
-    text: str
-    hint: str = ""
-
-
 class ConsoleApplication:
     """The console's request handler. It can serve concurrent requests.
 
@@ -123,6 +116,7 @@ class ConsoleApplication:
         self._connect = connect
         self._selection = selection
         self._pages = {**_PAGES, ("backups", False): backups.BackupsPageLoader().load}
+        self._submissions = FormSubmissions()
 
     def handle_request(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes, user: int | None
@@ -153,6 +147,8 @@ class ConsoleApplication:
             return _build_error_response(400, "The form is not valid UTF-8")
         request = PageRequest(url.path, "/".join(names[1:]), query, form, SystemClock().time_ms())
         route = names[0], len(names) > 1
+        if method != "POST" and headers.get("Prefer") == "return=minimal":
+            return self._render_page(request, lambda *_: _EMPTY_PAGE)  # Only the sidebar is needed.
         if method != "POST":
             return self._render_page(request, self._pages.get(route))
         if not self._session.is_valid_csrf_token(url.path, form.get("token", "")):
@@ -198,12 +194,15 @@ class ConsoleApplication:
         """Perform the action of a submitted form, then redirect to its page or show the result."""
         if form_handler is None:
             return _build_error_response(405, "This page does not accept changes")
-        try:
-            result = form_handler(self._client, request)
-        except HeroctlError as error:
-            # Live reloading would remove the error before the user can read it.
-            result = replace(_build_error_page(error), is_live=False)
-        if result is None:
+
+        def act() -> ActionResult:
+            try:
+                return form_handler(self._client, request)
+            except HeroctlError as error:
+                return build_failed_action_page(error)
+
+        result = self._submissions.perform_once(request, act)
+        if isinstance(result, str):
             return ConsoleResponse(303, headers={"Location": request.path})
         return self._render_page(request, None, result)
 
@@ -218,7 +217,7 @@ class ConsoleApplication:
             sidebar = build_sidebar(cluster.status, request.now_ms)
             page = load_page(cluster, request) if load_page else result or _build_not_found_page()
         except HeroctlError as error:
-            page = result or _build_error_page(error)
+            page = result or build_error_page(error)
         return _build_html_response(
             page.status,
             page.template,
@@ -231,6 +230,7 @@ class ConsoleApplication:
                 "copy_age": describe_local_state_age(cluster.age_s if cluster else None),
                 "path": request.path,
                 "token": self._session.compute_csrf_token(request.path),
+                "confirmation": self._submissions.get_confirmation(request.path),
                 "now_ms": request.now_ms,
                 "selection": self._selection,
             },
@@ -243,19 +243,9 @@ def _build_not_found_page() -> ConsolePage:
     )
 
 
-def _build_error_page(error: HeroctlError) -> ConsolePage:
-    """Return the error page for a request to the cluster that failed."""
-    title = "No response from the cluster"
-    if isinstance(error, CommandRejected | UsageError):
-        reason = getattr(error, "reason", "")
-        title = _ERROR_TITLES.get(reason, "The cluster rejected the request")
-    message = MessagePage(error.message, error.hint or "")
-    return ConsolePage(title, "message.html", message, error.http_status)
-
-
 def _build_error_response(status: int, title: str, hint: str = "") -> ConsoleResponse:
     page = {"title": title, "page": MessagePage(hint), "path": "/", "watch": ""}
-    values = {**page, "frame": None, "is_live": False}
+    values = {**page, "frame": None, "is_live": False, "token": "", "confirmation": ""}
     return _build_html_response(status, "message.html", values)
 
 

@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from heroctl_core.base.formatting import format_count
+from heroctl_core.base.formatting import format_age, format_count
 from heroctl_core.responses.cluster import StatusJson
 
 from ..cluster.health import assess_health
@@ -74,8 +74,8 @@ def describe_local_state_age(age_s: float | None) -> str:
     if age_s is None:
         return ""
     if math.isinf(age_s):
-        return "The age of its data is unknown."
-    return f"Its data is {format_count(int(age_s), 'second')} old."
+        return "The age of this data is unknown."
+    return f"This data is {format_age(int(age_s))} old."
 
 
 def _may_open(page: _MenuPage, status: StatusJson) -> bool:

@@ -30,7 +30,7 @@ class ConsolePage:
     """A page to render: its title, its template and the model that the template calls `page`.
 
     If `is_live` is set, the browser reloads it every few seconds, and immediately when something
-    under the prefix `watch` changes (GET /v1/watch).
+    under the prefix `watch` changes (GET /v1/watch). Otherwise it reloads only the sidebar.
     """
 
     title: str

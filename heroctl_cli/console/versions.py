@@ -91,12 +91,14 @@ class VersionedService(Protocol):
         """Write an earlier version as a new version."""
 
 
-def revert_to_version(service: VersionedService, request: PageRequest) -> None:
+def revert_to_version(service: VersionedService, request: PageRequest) -> str:
     """Revert a resource to the version that the submitted form selects.
 
     The cluster rejects the write if the resource has changed since the page was loaded.
     """
-    service.revert(request.name, to=request.read_number("to"), expect=request.read_number("seen"))
+    version = request.read_number("to")
+    service.revert(request.name, to=version, expect=request.read_number("seen"))
+    return f"Reverted to version {version}."
 
 
 def _build_field_diffs(changes: Mapping[str, Sequence[Any]]) -> tuple[FieldDiff, ...]:

@@ -137,13 +137,15 @@ def _get_entered_time(request: PageRequest) -> str:
     return request.query.get("at", "").strip()
 
 
-def start_backup_or_test(client: Client, request: PageRequest) -> None:
+def start_backup_or_test(client: Client, request: PageRequest) -> str:
     """Start a backup or a restore test, as the submitted form requests."""
     match request.form.get("do"):
         case "runs":
             TypedApi(client).start_backup()
+            return "Started a backup."
         case "tests":
             client.restore_tests.start()
+            return "Started a restore test."
         case _:
             raise UsageError("this page can only start a backup or a restore test")
 

@@ -101,9 +101,9 @@ def load_job_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     )
 
 
-def revert_job(client: Client, request: PageRequest) -> None:
+def revert_job(client: Client, request: PageRequest) -> str:
     """Revert the job to the version selected in the form."""
-    revert_to_version(client.jobs, request)
+    return revert_to_version(client.jobs, request)
 
 
 def build_job_page(

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from heroctl_core import Client
 from heroctl_core.client.typed_api import Documents
-from heroctl_core.errors import CommandRejected, Conflict
+from heroctl_core.errors import CommandRejected, Conflict, NotFound
 from heroctl_core.responses.cluster import StatusJson
 from heroctl_core.responses.resources import LockJson, TaskJson, TaskRunJson
 
@@ -51,7 +51,6 @@ class LocksPage:
 class LockPage:
     """The model of a lock's detail page."""
 
-    name: str
     holder: str
     since: str
     note: str
@@ -62,11 +61,14 @@ class LockPage:
 
 def load_lock_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     """Load the detail page of the lock named in the request."""
-    lock = cluster.locks.get(request.name)
+    watch = f"locks/{request.name}"
+    try:
+        lock = cluster.locks.get(request.name)
+    except NotFound:  # A lock exists only while it is held.
+        return ConsolePage(request.name, "lock.html", None, watch=watch)
     meta = lock["meta"]
     waiting = "; ".join(lock["waiting"])
     model = LockPage(
-        lock["name"],
         lock["holder"],
         meta["created_at"],
         lock["note"],
@@ -74,11 +76,10 @@ def load_lock_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
         waiting,
         lock["is_broken"],
     )
-    # A live refresh could replace the holder just before the user clicks.
-    return ConsolePage(request.name, "lock.html", model, is_live=False)
+    return ConsolePage(request.name, "lock.html", model, watch=watch)
 
 
-def break_lock(client: Client, request: PageRequest) -> None:
+def break_lock(client: Client, request: PageRequest) -> str:
     """Break the lock, unless it has been acquired again since the page was loaded."""
     try:
         client.locks.drop(request.name, expect=request.read_number("seen"))
@@ -86,6 +87,7 @@ def break_lock(client: Client, request: PageRequest) -> None:
         lock = client.locks.get(request.name)
         message = f"lock {lock.name} was not broken, because {lock.holder} has acquired it since"
         raise Conflict(message) from error
+    return "Broke the lock."
 
 
 def load_locks_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:

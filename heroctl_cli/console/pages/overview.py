@@ -141,7 +141,7 @@ def _fetch_items(fetch: Callable[[], ListJson[T]]) -> Sequence[T]:
     return response["items"] if response else ()
 
 
-def acknowledge_alert(client: Client, request: PageRequest) -> None:
+def acknowledge_alert(client: Client, request: PageRequest) -> str:
     """Acknowledge the alert named in the form on behalf of the user, unless it has recurred."""
     api = TypedApi(client)
     form = request.form
@@ -152,6 +152,7 @@ def acknowledge_alert(client: Client, request: PageRequest) -> None:
         if (alert["name"], alert["subject"]) == (name, subject) and alert.get("since") != seen:
             raise Conflict("nothing was acknowledged, because the alert ended and has begun again")
     api.acknowledge_alerts(name, subject)
+    return "Acknowledged."
 
 
 def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPage:

@@ -55,9 +55,9 @@ def load_secret_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     return ConsolePage(request.name, "secret.html", model, watch=f"secrets/{request.name}")
 
 
-def revert_secret(client: Client, request: PageRequest) -> None:
+def revert_secret(client: Client, request: PageRequest) -> str:
     """Revert the secret to the version selected in the form."""
-    revert_to_version(client.secrets, request)
+    return revert_to_version(client.secrets, request)
 
 
 def build_secret_list(result: DocumentPage[SecretJson], total: int, search: str) -> ListPage:

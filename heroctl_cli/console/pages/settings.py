@@ -10,7 +10,7 @@ from typing import Any, Final, Self
 from heroctl_core import Client
 from heroctl_core.base.json_text import load as load_json
 from heroctl_core.base.text import TextParseError
-from heroctl_core.errors import CommandRejected, HeroctlError, UsageError
+from heroctl_core.errors import CommandRejected, HeroctlError, OutcomeUnknown, UsageError
 from heroctl_core.responses.resources import SettingJson
 from heroctl_core.toolkit.jobs import (
     ALLOCATIONS_PREFIX,
@@ -21,9 +21,11 @@ from heroctl_core.toolkit.jobs import (
 
 from ...terminal.output import escape_control_characters
 from ..cluster import ClusterApi
+from ..failures import describe_reason
 from ..formatting import build_detail_url
 from ..listing import Cell, Column, ListPage, fetch_list_page
 from ..page import ConsolePage, PageRequest
+from ..submissions import ActionResult
 from ..versions import (
     PermittedWriters,
     VersionEntry,
@@ -90,6 +92,7 @@ class SettingEditor:
     Attributes:
         revision: The revision that saving replaces, or 0 if the setting must not exist.
         error: Why the last attempt to save failed.
+        is_outcome_unknown: Whether that attempt may have been applied nevertheless.
         stored: The value that someone else saved after the editor was opened.
     """
 
@@ -97,6 +100,7 @@ class SettingEditor:
     draft: SettingText
     revision: int
     error: str = ""
+    is_outcome_unknown: bool = False
     stored: SettingText | None = None
 
 
@@ -147,21 +151,23 @@ def load_setting_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
     return ConsolePage(name, "setting.html", model, watch=f"settings/{name}")
 
 
-def change_setting(client: Client, request: PageRequest) -> ConsolePage | None:
+def change_setting(client: Client, request: PageRequest) -> ActionResult:
     """Revert or save the setting. If saving fails, return the editor with the user's text."""
     if "to" in request.form:
-        revert_to_version(client.settings, request)
-        return None
+        return revert_to_version(client.settings, request)
     draft = SettingText.from_form(request.form)
     revision = request.read_number("seen")
     try:
         client.settings.put(request.name, draft.parse(), expect=revision)
     except HeroctlError as error:
-        editor = SettingEditor(request.name, draft, revision, error.message)
+        is_unknown = isinstance(error, OutcomeUnknown)
+        editor = SettingEditor(request.name, draft, revision, describe_reason(error), is_unknown)
         if isinstance(error, CommandRejected) and error.reason in ("conflict", "not_found"):
             editor = _add_concurrent_change(client, editor)
-        return _build_editor_page(editor, error.http_status)
-    return None
+        # If the stored value is the user's, an earlier attempt with an unknown result was applied.
+        if editor.stored is None or editor.stored != SettingText.from_value(draft.parse()):
+            return _build_editor_page(editor, error.http_status)
+    return "Saved."
 
 
 def _add_concurrent_change(client: Client, editor: SettingEditor) -> SettingEditor:
@@ -169,7 +175,7 @@ def _add_concurrent_change(client: Client, editor: SettingEditor) -> SettingEdit
     try:
         current = client.settings.get(editor.name, default=None)
     except HeroctlError as error:
-        return replace(editor, error=f"{editor.error}; {error.message}")
+        return replace(editor, error=f"{editor.error}; {describe_reason(error)}")
     if current is None:
         message = "someone deleted this setting while you were editing; saving creates it again"
         return replace(editor, revision=0, error=message)

@@ -68,23 +68,24 @@ def _build_run_cells(run: TaskRunJson) -> tuple[Cell, ...]:
     )
 
 
-def control_task(client: Client, request: PageRequest) -> None:
+def control_task(client: Client, request: PageRequest) -> str:
     """Run, pause or resume the task, unless someone has changed it since the page was loaded."""
     tasks = client.tasks
-    actions: dict[str, Callable[..., object]] = {
-        "run": tasks.run,
-        "pause": tasks.pause,
-        "resume": tasks.resume,
+    actions: dict[str, tuple[Callable[..., object], str]] = {
+        "run": (tasks.run, "Requested a run."),
+        "pause": (tasks.pause, "Paused."),
+        "resume": (tasks.resume, "Resumed."),
     }
     if (action := request.form.get("do", "")) not in actions:
         raise UsageError("this page can only run, pause or resume the task")
+    write, confirmation = actions[action]
     for _ in range(_MAX_ATTEMPTS):
         task = TypedApi(client).tasks.get(request.name)
         if _summarize_decisions(task) != request.form.get("seen"):
             break
         with suppress(Conflict):  # A scheduled run changes the revision too.
-            actions[action](request.name, expect=task["meta"]["revision"])
-            return
+            write(request.name, expect=task["meta"]["revision"])
+            return confirmation
     raise Conflict(f"nothing was done, because task {request.name} has changed in the meantime")
 
 

@@ -2,19 +2,47 @@
 // selections are preserved, because only the nodes that differ are replaced. A hidden tab does not
 // refresh, because all tabs share the browser's limit of six connections.
 const REFRESH_INTERVAL_MS = 5000, MIN_PAUSE_MS = 300, STALE_AFTER_MS = 10000, REACTION_MS = 1000, NOTICE_MS = 10000;
-const LIVE_SELECTORS = ['title', 'link[rel=icon]', '.rail', 'main']; // Elements added by browser extensions are kept.
+// Elements added by browser extensions are kept.
+const FRAME_SELECTORS = ['link[rel=icon]', '.rail', '#done'], CONTENT_SELECTORS = ['title', 'main'];
+const isLive = page => 'live' in page.body.dataset;
+const isFrameOnly = !isLive(document);
 
 let lastResponseMs = Date.now(), actionsChangedMs = -Infinity, ignoredClickMs = -Infinity, changes = null, isRefreshRequested = false, endWait = () => {};
 export const requestRefresh = () => { isRefreshRequested = true; endWait(); };
 
-const showError = message => { document.querySelector('#stale span').textContent = message; };
+// Returns null if the URL changed during the request.
+export async function fetchPage({ isFrameOnly }) {
+  const headers = isFrameOnly ? { Prefer: 'return=minimal' } : {};
+  const response = await fetch(location, { headers, signal: AbortSignal.timeout(3 * STALE_AFTER_MS) });
+  const page = new DOMParser().parseFromString(await response.text(), 'text/html');
+  return response.url === location.href.split('#')[0] ? page : null;
+}
+
+const hasData = page => page.getElementById('menu') !== null;
+
+// The data stays on the page, but nothing may still say that the cluster is healthy.
+function showStaleNotice(reason) {
+  const notice = document.getElementById('stale');
+  notice.querySelector('span').textContent = reason;
+  notice.querySelector('time').textContent = new Date(lastResponseMs).toISOString().slice(11, 16);
+  notice.hidden = false;
+  Object.assign(document.querySelector('.cluster .state') ?? {}, { className: 'state bad', textContent: 'Not connected' });
+  document.querySelector('link[rel=icon]').setAttribute('href', '/static/icon-trouble.svg');
+  if (!isFrameOnly) document.title = `${reason} – HeroCtl`;
+}
 
 async function refreshPage() {
-  const response = await fetch(location, { signal: AbortSignal.timeout(3 * STALE_AFTER_MS) });
-  if (response.url !== location.href.split('#')[0]) return requestRefresh(); // The URL changed during the request.
-  const page = new DOMParser().parseFromString(await response.text(), 'text/html');
-  if (!page.getElementById('menu')) return showError(page.querySelector('h1').textContent);
+  const page = await fetchPage({ isFrameOnly });
+  if (!page) return requestRefresh();
+  if (!hasData(page) && (hasData(document) || isFrameOnly || !isLive(page))) return showStaleNotice(page.querySelector('h1').textContent);
+  if (!isFrameOnly && !isLive(page)) return location.reload(); // An editor replaces an error page.
   lastResponseMs = Date.now();
+  document.getElementById('stale').hidden = true;
+  patchParts(page, FRAME_SELECTORS);
+  if (!isFrameOnly) refreshContent(page);
+}
+
+function refreshContent(page) {
   const forms = listActions(document), nextForms = listActions(page);
   const isChanged = (form, at) => !form.isEqualNode(nextForms[at] ?? null);
   // A button must do what it said when the user went for it. The cluster refuses an outdated form.
@@ -25,7 +53,14 @@ async function refreshPage() {
   if (forms.some(isChanged)) actionsChangedMs = performance.now();
   // What the user has expanded stays expanded, even if it moves.
   for (const { id } of document.querySelectorAll('details[open]')) page.getElementById(id)?.setAttribute('open', '');
-  for (const part of LIVE_SELECTORS) patchNode(document.querySelector(part), page.querySelector(part));
+  patchParts(page, CONTENT_SELECTORS);
+  if (document.body.dataset.watch === page.body.dataset.watch) return;
+  document.body.dataset.watch = page.body.dataset.watch;
+  watchChanges();
+}
+
+function patchParts(page, selectors) {
+  for (const part of selectors) patchNode(document.querySelector(part), page.querySelector(part));
 }
 
 const listActions = page => [...page.querySelectorAll('form[method=post]')];
@@ -61,12 +96,6 @@ function watchChanges() {
   changes?.addEventListener('message', requestRefresh);
 }
 
-setInterval(() => {
-  const stale = document.getElementById('stale');
-  stale.querySelector('time').textContent = new Date(lastResponseMs).toISOString().slice(11, 16);
-  stale.hidden = document.hidden || Date.now() - lastResponseMs < STALE_AFTER_MS;
-}, 1000);
-
 document.addEventListener('visibilitychange', () => { watchChanges(); requestRefresh(); });
 watchChanges();
 
@@ -75,7 +104,9 @@ async function refreshForever() {
     if (!isRefreshRequested) await new Promise(done => { endWait = done; setTimeout(done, REFRESH_INTERVAL_MS); });
     isRefreshRequested = false;
     if (document.hidden) continue;
-    await refreshPage().catch(({ name }) => { if (name === 'TypeError') showError('heroctl ui has stopped: no response'); });
+    const silence = setTimeout(showStaleNotice, STALE_AFTER_MS, 'No response from the cluster');
+    await refreshPage().catch(({ name }) => { if (name === 'TypeError') showStaleNotice('heroctl ui has stopped: no response'); });
+    clearTimeout(silence);
     await new Promise(done => setTimeout(done, MIN_PAUSE_MS));
     document.dispatchEvent(new Event('refreshed'));
   }

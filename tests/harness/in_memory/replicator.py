@@ -36,6 +36,7 @@ from heroctl_core.raft.leases.manager import find_holder, find_lock_conflict
 from heroctl_core.raft.leases.renewals import LeaseTracker
 from heroctl_core.raft.leases.waiter_ids import parse_withdrawals
 from heroctl_core.raft.requests.output_buffers import OutputBuffers
+from heroctl_core.released_messages import READ_REFUSED, STALE_READ_HINT, WRITE_REFUSED
 from heroctl_core.state.envelope import Envelope, encode, new_request_id
 from heroctl_core.state.exact_calls import capture_batch, needs_replacement, run_batch
 from heroctl_core.state.lock_commands import DropLocks, HoldLock, TakeLock
@@ -85,7 +86,7 @@ class InMemoryReplicator:
         """Return a future with the outcome or the injected failure, unless stalled."""
         future: Future[Outcome] = Future()
         with self._lock:
-            fault = self._fault or self._make_quorum_error("a write")
+            fault = self._fault or self._make_quorum_error()
             if fault is not None:
                 future.set_exception(fault)
             elif self._stalled is not None:
@@ -115,7 +116,7 @@ class InMemoryReplicator:
         """Return a completed future with the index of the last entry."""
         future: Future[int] = Future()
         with self._lock:
-            fault = self._fault or self._make_quorum_error("a linearizable read")
+            fault = self._fault or self._make_quorum_error(is_read=True)
             if fault is not None:
                 future.set_exception(fault)
             else:
@@ -191,7 +192,7 @@ class InMemoryReplicator:
         future: Future[tuple[Member, ...]] = Future()
         with self._lock:
             [only] = self.status().members
-            fault = self._fault or self._make_quorum_error("an order")
+            fault = self._fault or self._make_quorum_error()
             if fault is not None:
                 future.set_exception(fault)
             elif order is AdminOperation.OUTPUT:
@@ -215,7 +216,7 @@ class InMemoryReplicator:
         future: Future[NodeHeartbeats] = Future()
         with self._lock:
             now = self._clock.monotonic_s()
-            if (fault := self._fault or self._make_quorum_error("a heartbeat")) is not None:
+            if (fault := self._fault or self._make_quorum_error()) is not None:
                 future.set_exception(fault)
             else:
                 if node:
@@ -238,7 +239,7 @@ class InMemoryReplicator:
         future: Future[Renewal] = Future()
         with self._lock:
             now = self._clock.monotonic_s()
-            if (fault := self._fault or self._make_quorum_error("a renewal")) is not None:
+            if (fault := self._fault or self._make_quorum_error()) is not None:
                 future.set_exception(fault)
                 return future
             self._drop_expired_locks()
@@ -337,10 +338,14 @@ class InMemoryReplicator:
         assert batch is not None, "the state machine lacks the extension"
         return next(run_batch(batch)).commands
 
-    def _make_quorum_error(self, operation: str) -> ReadOnly | None:
-        if self._mode is Mode.READ_ONLY:
-            return ReadOnly(f"no majority of voters is heard, so {operation} is refused")
-        return None
+    def _make_quorum_error(self, *, is_read: bool = False) -> ReadOnly | None:
+        if self._mode is not Mode.READ_ONLY:
+            return None
+        reason = "no majority of voters is reachable"
+        if is_read:
+            hint = f"{STALE_READ_HINT}; {ReadOnly.default_hint}"
+            return ReadOnly(READ_REFUSED + reason, hint=hint)
+        return ReadOnly(WRITE_REFUSED + reason)
 
     def _set_mode(self, mode: Mode) -> None:
         with self._lock:

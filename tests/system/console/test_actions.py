@@ -4,21 +4,18 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from heroctl_cli.console import web
-from heroctl_core import Client
 from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.base.clock import SystemClock
-from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
+from tests.harness.browser import launch_chromium
+from tests.harness.console_pages import check_page, click, open_console, visit
 from tests.harness.in_memory.memory_node import CLUSTER, ServedNode, serve
 from tests.harness.samples.console_rows import seed_failed_rollout, seed_failed_task, take_lock
 from tests.harness.samples.extension_rows import TENANTS
@@ -26,7 +23,6 @@ from tests.harness.samples.extension_rows import TENANTS
 pytestmark = pytest.mark.system
 
 MARKUP = "\n</textarea><img src=x onerror=alert(1)> {{ 7 * 7 }} &amp; a\N{ZERO WIDTH JOINER}b\n"
-expect.set_options(timeout=30_000)
 
 
 @pytest.fixture(scope="module")
@@ -41,71 +37,44 @@ def browser() -> Iterator[Browser]:
         yield chromium
 
 
-@contextmanager
-def _open_console(browser: Browser, address: str, token: str | None = None) -> Iterator[Page]:
-    """Log in to a new console in a window as narrow as a phone."""
-    with (
-        web.serve_console(lambda: Client(address, token=token, fail_fast=True)) as link,
-        open_page(browser, width=360, statuses=(400, 403, 409)) as page,
-    ):
-        page.goto(link)
-        page.wait_for_url("**/overview")
-        yield page
-
-
 @pytest.fixture(scope="module")
 def page(browser: Browser, served: ServedNode) -> Iterator[Page]:
-    with _open_console(browser, f"unix:{served.socket}") as console:
+    with open_console(browser, f"unix:{served.socket}") as console:
         yield console
-
-
-def _visit(page: Page, path: str) -> None:
-    page.goto("/".join(page.url.split("/")[:3]) + path)
-
-
-def _click(page: Page, name: str, role: Any = "button") -> None:
-    with page.expect_navigation():
-        page.get_by_role(role, name=name, exact=True).first.click()
-
-
-def _check(page: Page, text: str) -> None:
-    """Check that the page shows `text` and is accessible."""
-    expect(page.locator("main")).to_contain_text(text)
-    assert find_accessibility_problems(page) == []
 
 
 def test_setting_is_found_edited_and_reverted(page: Page, served: ServedNode) -> None:
     settings = served.node.settings
     settings.put("shop/limits", {"orders": 120})
-    _visit(page, "/settings")
+    visit(page, "/settings")
     page.get_by_label("Name").fill("LIMIT")
-    _click(page, "Search")
-    _check(page, '{"orders": 120}')
-    _click(page, "shop/limits", "link")
-    _click(page, "Edit", "link")
+    click(page, "Search")
+    check_page(page, '{"orders": 120}')
+    click(page, "shop/limits", "link")
+    click(page, "Edit", "link")
     page.get_by_label("Value").fill('{"orders": 150,}')
-    _click(page, "Save")
+    click(page, "Save")
     expect(page.get_by_role("alert")).to_contain_text("line 1, column 15: trailing comma")
     expect(page.get_by_label("Value")).to_have_value('{"orders": 150,}')
     page.get_by_label("Value").fill('{"orders": 150}')
-    _click(page, "Save")
+    click(page, "Save")
     assert settings.get("shop/limits").value == {"orders": 150}
-    _check(page, "value.orders 120 150")
-    _click(page, "Revert to version 1")
+    check_page(page, "value.orders 120 150")
+    click(page, "Revert to version 1")
     assert settings.get("shop/limits").value == {"orders": 120}
-    _visit(page, "/audit")
-    _click(page, "Show command", "link")
-    _check(page, "heroctl setting revert --to 2 --expect")
+    visit(page, "/audit")
+    click(page, "Show command", "link")
+    check_page(page, "heroctl setting revert --to 2 --expect")
 
 
 def test_deleted_row_has_its_restore_command(page: Page, served: ServedNode) -> None:
     key = "<img src=x onerror=alert(1)>  it's $(x)/*"
     TENANTS.bind(served.node).call({key: 1})
     revision = TENANTS.bind(served.node).call({key: None}).revision
-    _visit(page, "/audit")
-    _check(page, f"delete ext-tenants {key}")
-    _click(page, "Show command", "link")
-    _check(page, "This change deleted it.")
+    visit(page, "/audit")
+    check_page(page, f"delete ext-tenants {key}")
+    click(page, "Show command", "link")
+    check_page(page, "This change deleted it.")
     command = shlex.split(page.locator(".cmd code").text_content() or "")
     assert command[2:] == ["restore-object", "--before", str(revision), f"ext-tenants/{key}"]
 
@@ -113,15 +82,15 @@ def test_deleted_row_has_its_restore_command(page: Page, served: ServedNode) -> 
 def test_concurrent_edit_keeps_both_texts(page: Page, served: ServedNode) -> None:
     settings = served.node.settings
     settings.put("motd", "hello")
-    _visit(page, "/settings/motd?edit=1")
-    assert page.locator("script[src*=live]").count() == 0
+    visit(page, "/settings/motd?edit=1")
+    expect(page.locator("body")).not_to_have_attribute("data-live", "")
     page.get_by_label("Value").fill(MARKUP)
     settings.put("motd", "<b>theirs</b>")
-    _click(page, "Save")
-    _check(page, "Their value <b>theirs</b>")
+    click(page, "Save")
+    check_page(page, "Their value <b>theirs</b>")
     assert page.locator("textarea").input_value() == MARKUP
     assert settings.get("motd").value == "<b>theirs</b>"
-    _click(page, "Save")
+    click(page, "Save")
     assert settings.get("motd").value == MARKUP
     expect(page.locator("main")).to_contain_text("onerror=alert(1)> {{ 7 * 7 }} &amp;")
     assert page.locator("main img").count() == 0
@@ -129,14 +98,14 @@ def test_concurrent_edit_keeps_both_texts(page: Page, served: ServedNode) -> Non
 
 def test_task_is_paused_resumed_and_run(page: Page, served: ServedNode) -> None:
     seed_failed_task(served, "report", "<i>disk full</i>")
-    _visit(page, "/locks")
-    _click(page, "report", "link")
-    _check(page, "<i>disk full</i>")
-    _click(page, "Pause")
+    visit(page, "/locks")
+    click(page, "report", "link")
+    check_page(page, "<i>disk full</i>")
+    click(page, "Pause")
     assert served.node.tasks.get("report").paused_by
-    _click(page, "Resume")
+    click(page, "Resume")
     assert not served.node.tasks.get("report").paused_by
-    _click(page, "Run now")
+    click(page, "Run now")
     assert served.node.tasks.get("report").runs[0].state == "requested"
     expect(page.get_by_text("requested", exact=True)).to_be_visible()
 
@@ -144,16 +113,17 @@ def test_task_is_paused_resumed_and_run(page: Page, served: ServedNode) -> None:
 def test_lock_is_broken_only_for_the_holder_shown(page: Page, served: ServedNode) -> None:
     locks = served.node.locks
     take_lock(served.node, "deploy", "ana")
-    _visit(page, "/locks")
-    _click(page, "deploy", "link")
-    _check(page, "ana")
+    visit(page, "/locks")
+    click(page, "deploy", "link")
+    check_page(page, "ana")
+    page.get_by_role("button", name="Break the lock").focus()
     locks.drop("deploy", now=True)
     take_lock(served.node, "deploy", "ben")
-    _click(page, "Break the lock")
+    click(page, "Break the lock")
     expect(page.locator("main")).to_contain_text("not broken, because ben has acquired it")
     assert not locks.get("deploy").is_broken
-    _click(page, "Back to the page", "link")
-    _click(page, "Break the lock")
+    click(page, "Back to the page", "link")
+    click(page, "Break the lock")
     expect(page.locator("main")).to_contain_text("This lock is broken.")
     assert locks.get("deploy").is_broken
 
@@ -168,7 +138,7 @@ def test_revert_button_keeps_its_meaning_while_someone_else_saves(
     page: Page, served: ServedNode, aim: str
 ) -> None:
     _seed_versions(served, aim)
-    _visit(page, f"/settings/{aim}")
+    visit(page, f"/settings/{aim}")
     button = page.get_by_role("button", name="Revert to version 2").element_handle()
     getattr(button, aim)()
     served.node.settings.put(aim, "four")
@@ -176,20 +146,20 @@ def test_revert_button_keeps_its_meaning_while_someone_else_saves(
     assert button.inner_text() == "Revert to version 2"
     with page.expect_navigation():
         button.click()
-    expect(page.locator("main")).to_contain_text("rejected")
+    expect(page.locator("main")).to_contain_text("revision")
     assert served.node.settings.get(aim).value == "four"
 
 
 def test_click_right_after_the_buttons_moved_does_nothing(page: Page, served: ServedNode) -> None:
     _seed_versions(served, "moved")
     page.mouse.move(0, 0)
-    _visit(page, "/settings/moved")
+    visit(page, "/settings/moved")
     page.evaluate("performance.now = () => 0")  # No time passes between the change and the click.
     served.node.settings.put("moved", "four")
     page.get_by_role("button", name="Revert to version 3").click()
     assert served.node.settings.get("moved").value == "four"
     page.evaluate("performance.now = () => 60000")
-    _click(page, "Revert to version 3")
+    click(page, "Revert to version 3")
     assert served.node.settings.get("moved").value == "three"
 
 
@@ -198,7 +168,7 @@ def test_notice_of_an_ignored_click_outlasts_the_next_update(
 ) -> None:
     _seed_versions(served, "busy")
     page.mouse.move(0, 0)
-    _visit(page, "/settings/busy")
+    visit(page, "/settings/busy")
     page.evaluate("performance.now = () => 0")
     served.node.settings.put("busy", "four")
     page.get_by_role("button", name="Revert to version 3").dispatch_event("click")
@@ -213,25 +183,25 @@ def test_task_action_is_refused_after_someone_elses(
 ) -> None:
     tasks = served.node.tasks
     seed_failed_task(served, theirs, "disk full")
-    _visit(page, f"/tasks/{theirs}")
+    visit(page, f"/tasks/{theirs}")
     page.get_by_role("button", name="Run now").focus()
     getattr(tasks, theirs)(theirs)
     revision = tasks.get(theirs).revision
-    _click(page, "Run now")
+    click(page, "Run now")
     expect(page.locator("main")).to_contain_text("has changed in the meantime")
     assert tasks.get(theirs).revision == revision
 
 
 def test_rollout_is_shown(page: Page, served: ServedNode) -> None:
     seed_failed_rollout(served.node, "web", "<i>exit code 1</i>")
-    _visit(page, "/jobs/web")
-    _check(page, "<i>exit code 1</i>")
+    visit(page, "/jobs/web")
+    check_page(page, "<i>exit code 1</i>")
 
 
 def test_menu_of_a_narrow_token_has_no_forbidden_page(browser: Browser, served: ServedNode) -> None:
     served.node.acl.put_policy("narrow", [{"resource": "job", "name": "*", "actions": ["read"]}])
     token = served.node.acl.put_token("narrow", ["narrow"]).text
-    with _open_console(browser, served.address, token) as page:
+    with open_console(browser, served.address, token) as page:
         page.get_by_role("button", name="Menu").click()
         links = page.get_by_role("navigation", name="Console").get_by_role("link")
         expect(links).to_have_count(2)
@@ -246,23 +216,24 @@ def test_reader_is_denied_every_action(browser: Browser, served: ServedNode) -> 
     take_lock(served.node, "migrate", "ana")
     token = served.token({"resource": "*", "name": "*", "actions": ["list", "read"]})
     revision = served.node.revision
-    with _open_console(browser, served.address, token) as page:
+    with open_console(browser, served.address, token) as page:
         for path, button in (
             ("/settings/locked", "Revert to version 1"),
             ("/tasks/cleanup", "Run now"),
             ("/tasks/cleanup", "Pause"),
             ("/locks/migrate", "Break the lock"),
         ):
-            _visit(page, path)
-            _click(page, button)
+            visit(page, path)
+            click(page, button)
             expect(page.get_by_role("heading", name="Permission denied")).to_be_visible()
-        _visit(page, "/settings/locked?edit=1")
+        visit(page, "/settings/locked?edit=1")
         page.get_by_label("Value").fill("mine")
-        _click(page, "Save")
+        click(page, "Save")
         expect(page.get_by_role("alert")).to_contain_text("may not write")
         expect(page.get_by_label("Value")).to_have_value("mine")
-        _visit(page, "/tokens")
-        _check(page, "never")
+        click(page, "Cancel", "link")
+        visit(page, "/tokens")
+        check_page(page, "never")
     assert served.node.revision == revision
 
 
@@ -278,9 +249,9 @@ def test_similar_alerts_are_grouped_and_stay_expanded(browser: Browser, tmp_path
             cluster=CLUSTER, node=CLUSTER,
         )  # fmt: skip
         node.alerts.evaluate()
-        with _open_console(browser, f"unix:{served.socket}") as page:
+        with open_console(browser, f"unix:{served.socket}") as page:
             buttons = page.get_by_role("button", name="Acknowledge")
-            _check(page, "27 similar alerts: worker-01, worker-02, worker-03 and 24 more")
+            check_page(page, "27 similar alerts: worker-01, worker-02, worker-03 and 24 more")
             assert buttons.count() == 1
             page.locator("summary").press("Enter")
             expect(buttons).to_have_count(28)
@@ -288,12 +259,12 @@ def test_similar_alerts_are_grouped_and_stay_expanded(browser: Browser, tmp_path
             # A critical alert comes first, so the refresh moves the group.
             facts = replace(facts, contested=True)
             node.alerts.evaluate()
-            _check(page, "29 alerts")
+            check_page(page, "29 alerts")
             assert buttons.count() == 29
 
             page.reload()  # The console ignores a click right after its buttons have changed.
             page.locator("summary").click()
             with page.expect_navigation():
                 buttons.filter(has_text="worker-17").click()
-            _check(page, "and 24 more (1 acknowledged)")
+            check_page(page, "and 24 more (1 acknowledged)")
             expect(page.locator("details li", has_text="worker-17")).to_contain_text("Acknowledged")

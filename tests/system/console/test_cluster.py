@@ -3,13 +3,8 @@
 from __future__ import annotations
 
 import json
-import os
-import signal
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +15,7 @@ from heroctl_cli.console import web
 from heroctl_cli.main import run
 from heroctl_core import Client
 from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
+from tests.harness.console_pages import run_console
 from tests.harness.in_memory.memory_node import serve
 from tests.harness.injectors.skewed_clock import SkewedClocks
 from tests.harness.paths import ROOT
@@ -75,7 +71,7 @@ def test_open_console_tracks_cluster_from_start_to_total_loss(
     monkeypatch.setenv("HEROCTL_ADDR", ",".join(addresses))
     monkeypatch.setenv("HEROCTL_TOKEN", token)
     with (
-        _run_console(clocks) as link,
+        run_console(env=clocks.env("console")) as link,
         launch_chromium() as browser,
         open_page(browser) as page,
     ):
@@ -127,18 +123,6 @@ def test_selected_backup_stays_selected_when_list_grows(tmp_path: Path) -> None:
         seed_backups(served.node, days=1)
         rows.nth(5).wait_for()
         assert page.locator("input[name=of]:checked").get_attribute("value") == chosen
-
-
-@contextmanager
-def _run_console(clocks: SkewedClocks) -> Iterator[str]:
-    """Run `heroctl ui` for the block, and yield the link that it prints."""
-    command = [sys.executable, "-m", "heroctl_cli", "ui"]
-    env = os.environ | clocks.env("console")
-    with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, text=True) as console:
-        assert console.stdout is not None
-        yield console.stdout.readline().strip()
-        console.send_signal(signal.SIGINT)
-        assert console.wait(30) == 0
 
 
 def _change_a_job(address: str, token: str) -> None:
@@ -203,8 +187,12 @@ def _check_node_loss(page: Any, cluster: LocalCluster) -> None:
     """Check the page after the loss of the quorum, and then of all nodes."""
     cluster.kill("node-2", "node-3")
     page.get_by_role("heading", name="Read-only (no quorum)").wait_for()
-    page.get_by_text("Its data is").wait_for()
+    page.get_by_text("This data is").wait_for()
+    with open_page(page.context.browser, cookies=page.context.cookies()) as job:
+        job.goto(page.url.replace("overview", "jobs/pay-api"))
+        job.get_by_role("button", name="Revert to version 1").click()
+        job.get_by_role("heading", name="The cluster is read-only: ").wait_for()
     cluster.kill("node-1")
-    page.clock.fast_forward("00:11")
+    page.clock.fast_forward("00:06")
     page.get_by_text("No response from the cluster since").wait_for()
     assert page.get_by_role("heading", name="Read-only (no quorum)").is_visible()

@@ -234,4 +234,4 @@ def test_copy_of_a_node_that_never_had_a_quorum_is_not_called_fresh(
 ) -> None:
     served.node.replicator.go_read_only()
     monkeypatch.setattr(Status, "age_s", None)
-    assert "The age of its data is unknown." in browser.get("/jobs").text
+    assert "The age of this data is unknown." in browser.get("/jobs").text

@@ -95,10 +95,10 @@ def test_revert_form_works_unless_the_job_changed(
     form = {"token": token, "to": "1", "seen": str(job.revision)}
     assert browser.post("/jobs/pay-api", form).status == 303
     assert served.node.jobs.get("pay-api").spec["image"].endswith(":7.1.0")
-    late = browser.post("/jobs/pay-api", form)
+    late = browser.post("/jobs/pay-api", form | {"page": "another tab"})
     assert (late.status, "not at" in late.text) == (409, True)
-    assert "live.js" in browser.get("/jobs/pay-api").html
-    assert "live.js" not in late.html  # A live refresh would remove the error message.
+    assert "data-live" in browser.get("/jobs/pay-api").html
+    assert "data-live" not in late.html  # A live refresh would remove the error message.
     assert served.node.jobs.get("pay-api").version == 3
 
 
