@@ -56,7 +56,8 @@ def wait_for_calm_status(node: SiteMachine) -> str:
         done = node.run("status")
         print(done.stderr, done.stdout)
         is_alarming = done.stderr or re.search("leak|remove|warning|everything", done.stdout)
-        is_calm = not is_alarming and re.match(r"health +healthy\n", done.stdout)
+        is_untested = re.match(r"health +accepting writes, with setup steps left\n", done.stdout)
+        is_calm = not is_alarming and is_untested and "next: run a restore test" in done.stdout
         return done.stdout if is_calm and done.stdout.count(" joined ") == 2 else None
 
     return wait(read_if_calm, every_s=POLL_S)

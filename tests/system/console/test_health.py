@@ -94,6 +94,8 @@ def test_read_only_node_gets_the_words_and_advice_of_status(
     expect(main).to_contain_text("This node accepts no writes.")
     expect(page.locator(".answer .cmd")).to_have_count(int(fencing == "serving"))
     assert not find_accessibility_problems(page)
+    page.set_viewport_size({"width": 1300, "height": 900})
+    assert page.locator(".cluster").evaluate("each => each.scrollWidth <= each.clientWidth")
 
 
 def test_each_setup_step_stays_until_it_is_done(
