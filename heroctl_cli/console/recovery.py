@@ -17,7 +17,7 @@ _MONTHS: Final = 12
 _COLUMN_WIDTH: Final = 100  # The width of one month in the chart.
 _HEIGHT: Final = 72.0
 _TOP: Final = 11.2  # The longest recovery time is drawn just below the top edge.
-_VERDICTS: Final[Mapping[str, StatusBadge]] = {
+VERDICTS: Final[Mapping[str, StatusBadge]] = {
     "passed": StatusBadge("ok", "passed"),
     "failed": StatusBadge("bad", "failed"),
     "error": StatusBadge("warn", "inconclusive"),
@@ -78,7 +78,7 @@ def list_recent_restore_tests(
         RestoreTestRow(
             test["started_at"],
             suffix,
-            _VERDICTS[test["verdict"]],
+            VERDICTS[test["verdict"]],
             round_recovery_time_s(test),
             (test["destination"] or "").removeprefix("local@"),
         )
@@ -103,7 +103,7 @@ def _build_monthly_test_result(number: int, test: RestoreTestJson | None) -> Rec
     if test is None:
         return RecoveryMonth(name)
     if test["verdict"] != "passed":
-        return RecoveryMonth(name, state=_VERDICTS[test["verdict"]])
+        return RecoveryMonth(name, state=VERDICTS[test["verdict"]])
     return RecoveryMonth(name, round_recovery_time_s(test))
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from heroctl_core import Client
@@ -21,6 +21,7 @@ from heroctl_core.responses.backups import (
 from heroctl_core.responses.cluster import StatusJson
 
 from .. import copies, recovery
+from ..backup_activity import BackupActivity, summarize_activity
 from ..cluster import ClusterApi, call_if_permitted
 from ..facts import SummaryTile, explain_schedule_hold
 from ..formatting import build_query_string, format_date, format_number, format_time
@@ -72,6 +73,7 @@ class BackupsPage:
     point_in_time_days: int
     year: recovery.RecoveryChart | None
     tests: tuple[recovery.RestoreTestRow, ...]
+    activity: BackupActivity = field(default_factory=BackupActivity)
 
 
 class BackupsPageLoader:
@@ -85,6 +87,7 @@ class BackupsPageLoader:
         """Load the page. Only the parameters `plan` and `times` start a slow computation."""
         backup_status = cluster.get_backup_status()
         schedule = cluster.get_backup_schedule()
+        runs = call_if_permitted(cluster.list_backup_runs)
         tests = call_if_permitted(cluster.list_backup_tests)
         newest = next((snapshot["name"] for snapshot in backup_status["snapshots"]), "")
         check = self._checks.load(cluster, newest, request.now_ms, request.query.get("times"))
@@ -96,7 +99,8 @@ class BackupsPageLoader:
         model = build_backups_page(
             cluster.status, backup_status, schedule, items, request, check, choice
         )
-        return ConsolePage("Backups", "backups.html", model)
+        activity = summarize_activity(runs["items"] if runs else (), tests)
+        return ConsolePage("Backups", "backups.html", replace(model, activity=activity))
 
     def _choose_backup(
         self, cluster: ClusterApi, request: PageRequest, backup_status: BackupStatusJson
