@@ -217,8 +217,10 @@ def test_time_field_survives_refreshes_and_a_wrong_time_gets_no_command(
 
 
 def test_time_is_chosen_without_javascript(browser: Browser, plane: ControlPlane) -> None:
+    """The time is after the last change, and so after the end of the newest range."""
+    plane.jobs.put("last", {})
+    _end_second()
     at = _end_second()
-    plane.jobs.put("typo", {})
     with _open_backups(browser, plane.config.socket_path()) as scripted:
         context = browser.new_context(java_script_enabled=False)
         context.add_cookies(scripted.context.cookies())  # type: ignore[arg-type]
@@ -226,7 +228,7 @@ def test_time_is_chosen_without_javascript(browser: Browser, plane: ControlPlane
         page.goto(scripted.url)
         _choose_time(page, at)
         page.get_by_role("link", name="Compute the restore plan").click()
-        expect(_find_panel(page)).to_contain_text("1 job lost: typo")
+        expect(_find_panel(page)).to_contain_text("nothing but metrics")
         expect(_find_command(page)).to_contain_text(f"--at {at}")
         context.close()
 
