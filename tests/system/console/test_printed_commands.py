@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 import shutil
 import signal
@@ -160,6 +161,19 @@ def test_restore_commands(page: Page, site: Site) -> None:
     _run(_find_command(page, "--dry-run"))
     _run(_find_command(page, "--online"), *CONFIRMED)
     assert site.plane.settings.get("state").value == "good"
+
+
+def test_backups_of_the_local_cluster_are_restored_elsewhere_only_by_its_id(
+    site: Site, other: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("HEROCTL_CONFIG", str(other.node.file))
+    monkeypatch.setenv("HEROCTL_TOKEN_FILE", str(site.token_file))
+    command = f"heroctl snapshot restore --addr {site.addr} --online --latest --dry-run -o json"
+    own_id, other_id = (each.plane.status().raft.cluster_id for each in (site, other))
+    kit = shutil.copy(other.node.key_file, other.node.folder / "kit")
+    for options, expected in (("prod", own_id), (f"{other_id} --key-file {kit}", other_id)):
+        _run(f"{command} --confirm-cluster {options}")
+        assert json.loads(capsys.readouterr().out)["archive_cluster_id"] == expected
 
 
 def test_setup_commands(
