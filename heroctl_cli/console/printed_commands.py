@@ -40,7 +40,7 @@ class _Target(Enum):
 
 
 def add_selection(text: str, selection: ClusterSelection) -> str:
-    """Make each heroctl command in `text`, a command line or a sentence, select the cluster."""
+    """Make each command in `text`, a command line or a sentence, select the cluster."""
     return _COMMAND.sub(partial(_rewrite_command, selection), text)
 
 
