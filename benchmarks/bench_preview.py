@@ -1,4 +1,4 @@
-"""Whether the console's preview of a restore makes a node's other callers wait.
+"""How long a node's other callers wait while the console previews a restore.
 
 One server process holds 100 MB in small rows, and has a backup and later changes in a directory.
 The console runs in a process of its own, which also requests the previews and times another page.

@@ -74,7 +74,7 @@ def build_backup_panel(
     """
     label = lowercase_first(format_time(backup.created_at, now_ms)) + backup.time_suffix
     methods = [
-        *_list_online_methods(shell_quote(backup.name)),
+        *_list_online_methods(backup.name),
         build_disaster_method(backup, destinations),
     ]
     is_only_on_nodes = all(copy.tone != "ok" for copy in backup.copies[1:])
@@ -106,11 +106,12 @@ def build_time_panel(
         f"Restore the state of {lowercase_first(format_exact_time(at, now_ms))}",
         "",
         preview,
-        _list_online_methods(f"--at {shell_quote(at)}") if is_stored else (),
+        _list_online_methods("--at", at) if is_stored else (),
     )
 
 
-def _list_online_methods(arguments: str) -> tuple[RestoreMethod, ...]:
+def _list_online_methods(*words: str) -> tuple[RestoreMethod, ...]:
+    arguments = " ".join(map(shell_quote, words))
     return (
         RestoreMethod(
             "Preview the restore",

@@ -63,7 +63,11 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     with ControlPlane.open(
         data_dir=directory / "node",
         key_file=directory / "key",
-        backup=directory / "far",
+        # The hook saves at this interval, and each save is a change.
+        backup={
+            "storage": {"type": "local", "path": str(directory / "far")},
+            "continuous": {"every_s": 600},
+        },
         socket=True,
         extensions=[RAW, hooks],
     ) as opened:
