@@ -192,6 +192,7 @@ def test_setup_commands(
     expect(page.locator("main")).to_contain_text(f"heroctl secret put --addr {site.addr} -f FILE")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("variable", ["HEROCTL_CONTEXT", "HEROCTL_CONFIG"])
 def test_cluster_from_the_environment_is_named(
     browser: Browser,
