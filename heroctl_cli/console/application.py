@@ -214,7 +214,7 @@ class ConsoleApplication:
         cluster: ClusterApi | None = None
         try:
             cluster = ClusterApi(self._client)
-            sidebar = build_sidebar(cluster.status, request.now_ms)
+            sidebar = build_sidebar(cluster.status)
             page = load_page(cluster, request) if load_page else result or _build_not_found_page()
         except HeroctlError as error:
             page = result or build_error_page(error)

@@ -83,7 +83,7 @@ def _may_open(page: _MenuPage, status: StatusJson) -> bool:
     return not page.resources or any(resource in readable for resource in page.resources)
 
 
-def build_sidebar(status: StatusJson, now_ms: int) -> Sidebar:
+def build_sidebar(status: StatusJson) -> Sidebar:
     """Build the sidebar from the response of /v1/status."""
     rows = status["rows"]
     health = assess_health(status)

@@ -66,7 +66,8 @@ def click(page: Page, name: str, role: Any = "button") -> None:
 def check_page(page: Page, text: str) -> None:
     """Check that the page shows `text` and is accessible."""
     expect(page.locator("main")).to_contain_text(text)
-    assert find_accessibility_problems(page) == []
+    problems = find_accessibility_problems(page)
+    assert not problems, problems
 
 
 def refresh_now(page: Page) -> None:
