@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
 import sys
@@ -15,8 +14,6 @@ from playwright.sync_api import Browser, Page, expect
 from heroctl_cli.console import web
 from heroctl_core import Client
 from tests.harness.browser import find_accessibility_problems, open_page
-
-expect.set_options(timeout=30_000)
 
 
 @contextmanager
@@ -36,8 +33,7 @@ def open_console(
 def run_console(*arguments: str, env: Mapping[str, str] | None = None) -> Iterator[str]:
     """Run `heroctl ui` for the block, and yield the link that it prints."""
     command = [sys.executable, "-m", "heroctl_cli", "ui", *arguments]
-    environment = {**os.environ, **(env or {})}
-    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as console:
+    with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, text=True) as console:
         assert console.stdout is not None
         try:
             yield console.stdout.readline().strip()

@@ -14,7 +14,6 @@ from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.base.clock import SystemClock
-from tests.harness.browser import launch_chromium
 from tests.harness.console_pages import check_page, click, open_console, visit
 from tests.harness.in_memory.memory_node import CLUSTER, ServedNode, serve
 from tests.harness.samples.console_rows import seed_failed_rollout, seed_failed_task, take_lock
@@ -29,12 +28,6 @@ MARKUP = "\n</textarea><img src=x onerror=alert(1)> {{ 7 * 7 }} &amp; a\N{ZERO W
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:
     with serve(tmp_path_factory.mktemp("node"), extensions=[TENANTS]) as node:
         yield node
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with launch_chromium() as chromium:
-        yield chromium
 
 
 @pytest.fixture(scope="module")

@@ -15,8 +15,9 @@ from heroctl_cli.console import web
 from heroctl_core import Client, ControlPlane
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.load import load_socket_path
-from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
+from tests.harness.browser import find_accessibility_problems, open_page
 from tests.harness.cli.terminal import answer_on_terminal
+from tests.harness.console_pages import log_in, visit
 from tests.harness.in_memory.memory_node import serve
 from tests.harness.polling import wait
 from tests.harness.samples.backup_history import seed_backups
@@ -25,14 +26,6 @@ from tests.harness.servers.s3_server import make_storage_settings
 from tests.harness.sites.shared_config_nodes import SharedConfigNode
 
 pytestmark = pytest.mark.system
-
-expect.set_options(timeout=30_000)
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with launch_chromium() as chromium:
-        yield chromium
 
 
 @pytest.fixture(scope="module")
@@ -48,9 +41,8 @@ def _open_backups(browser: Browser, socket: Path) -> Iterator[Page]:
         open_page(browser) as page,
     ):
         page.clock.install()
-        page.goto(link)
-        page.wait_for_url("**/overview")
-        page.goto(page.url.replace("overview", "backups"))
+        log_in(page, link)
+        visit(page, "/backups")
         yield page
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -71,7 +72,7 @@ def test_open_console_tracks_cluster_from_start_to_total_loss(
     monkeypatch.setenv("HEROCTL_ADDR", ",".join(addresses))
     monkeypatch.setenv("HEROCTL_TOKEN", token)
     with (
-        run_console(env=clocks.env("console")) as link,
+        run_console(env=os.environ | clocks.env("console")) as link,
         launch_chromium() as browser,
         open_page(browser) as page,
     ):

@@ -10,22 +10,15 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from heroctl_cli.console import web
 from heroctl_cli.main import run
-from heroctl_core import Client
 from heroctl_core.server.status import Status
-from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
+from tests.harness.browser import find_accessibility_problems
+from tests.harness.console_pages import open_console
 from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.samples.backup_history import seed_backups, seed_restore_tests
 from tests.harness.samples.cluster_status import make_alert, make_status
 
 pytestmark = pytest.mark.system
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with launch_chromium() as chromium:
-        yield chromium
 
 
 @pytest.fixture
@@ -47,12 +40,7 @@ def overrides(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 @pytest.fixture
 def page(browser: Browser, served: ServedNode) -> Iterator[Page]:
     """Open the overview in a window as narrow as a phone."""
-    with (
-        web.serve_console(lambda: Client(f"unix:{served.socket}", fail_fast=True)) as link,
-        open_page(browser, width=360) as opened,
-    ):
-        opened.goto(link)
-        opened.wait_for_url("**/overview")
+    with open_console(browser, f"unix:{served.socket}") as opened:
         yield opened
 
 

@@ -5,9 +5,6 @@ from __future__ import annotations
 import json
 import shlex
 import shutil
-import signal
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -18,15 +15,15 @@ from playwright.sync_api import Browser, Page, expect
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
-from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
+from tests.harness.browser import find_accessibility_problems, open_page
 from tests.harness.cli.subprocesses import make_environment
+from tests.harness.console_pages import log_in, run_console, visit
 from tests.harness.samples.extension_rows import TENANTS
 from tests.harness.sites.shared_config_nodes import SharedConfigNode
 
 pytestmark = pytest.mark.system
 
 CONFIRMED = ("--yes", "--confirm-cluster", "prod")
-expect.set_options(timeout=30_000)
 
 
 @dataclass(frozen=True)
@@ -68,25 +65,12 @@ def other(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         yield running
 
 
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with launch_chromium() as chromium:
-        yield chromium
-
-
 @contextmanager
 def _open_console(browser: Browser, *options: str, **variables: str) -> Iterator[Page]:
-    command = [sys.executable, "-m", "heroctl_cli", "ui", *options]
     env = make_environment(DISPLAY="", WAYLAND_DISPLAY="", **variables)
-    with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, text=True) as console:
-        assert console.stdout is not None
-        try:
-            with open_page(browser, width=360) as page:
-                page.goto(console.stdout.readline().strip())
-                page.wait_for_url("**/overview")
-                yield page
-        finally:
-            console.send_signal(signal.SIGINT)
+    with run_console(*options, env=env) as link, open_page(browser, width=360) as page:
+        log_in(page, link)
+        yield page
 
 
 @pytest.fixture(scope="module")
@@ -103,13 +87,9 @@ def terminal(
     """Prepare a second terminal as the page says. It has no server.yaml or key of the cluster."""
     if request.param == "beside_another_node":
         monkeypatch.setenv("HEROCTL_CONFIG", str(other.node.file))
-    _visit(page, "/backups")
+    visit(page, "/backups")
     for assignment in shlex.split(page.locator("#credentials code").inner_text())[1:]:
         monkeypatch.setenv(*assignment.split("=", 1))
-
-
-def _visit(page: Page, path: str) -> None:
-    page.goto("/".join(page.url.split("/")[:3]) + path)
 
 
 def _find_command(page: Page, text: str) -> str:
@@ -123,7 +103,7 @@ def _run(command: str, *more: str) -> None:
 
 
 def _open_newest_undo_page(page: Page) -> None:
-    _visit(page, "/audit")
+    visit(page, "/audit")
     page.locator("main a[href^='/audit/']").first.click()
     expect(page.locator("h1")).to_contain_text("Undo revision")
 
@@ -157,7 +137,7 @@ def test_restore_commands(page: Page, site: Site) -> None:
     site.plane.settings.put("state", "good")
     site.plane.backups.run()
     site.plane.settings.put("state", "bad")
-    _visit(page, "/backups")
+    visit(page, "/backups")
     _run(_find_command(page, "--dry-run"))
     _run(_find_command(page, "--online"), *CONFIRMED)
     assert site.plane.settings.get("state").value == "good"
@@ -181,14 +161,14 @@ def test_setup_commands(
 ) -> None:
     monkeypatch.setenv("HEROCTL_TOKEN_FILE", str(site.token_file))
     monkeypatch.chdir(tmp_path)
-    _visit(page, "/overview")
+    visit(page, "/overview")
     assert find_accessibility_problems(page) == []
     assert site.token_file.read_text() not in page.content()
     assert "--addr" not in _find_command(page, " join ")
     for name in ("KIT", "recovery-kit.txt"):
         shutil.copy(site.node.key_file, name)
     _run(_find_command(page, "key confirm"))
-    _visit(page, "/secrets")
+    visit(page, "/secrets")
     expect(page.locator("main")).to_contain_text(f"heroctl secret put --addr {site.addr} -f FILE")
 
 

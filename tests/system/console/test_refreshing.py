@@ -9,18 +9,11 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from heroctl_core.server.http.api_server import ApiServer
-from tests.harness.browser import launch_chromium
 from tests.harness.console_pages import check_page, click, open_console, refresh_now, visit
 from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.samples.console_rows import take_lock
 
 pytestmark = pytest.mark.system
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with launch_chromium() as chromium:
-        yield chromium
 
 
 @pytest.fixture

@@ -24,7 +24,8 @@ from heroctl_core.catalogue.records.backup_records import CopyState, RestoreTest
 from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import RecoveryError, StorageError
-from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page
+from tests.harness.browser import find_accessibility_problems, open_page
+from tests.harness.console_pages import log_in, visit
 from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import wait
 from tests.harness.samples import backup_history
@@ -44,13 +45,6 @@ REFRESH_JS = """async () => {
     await new Promise(done => document.addEventListener('refreshed', done, { once: true }));
   }
 }"""
-expect.set_options(timeout=30_000)
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with launch_chromium() as chromium:
-        yield chromium
 
 
 @pytest.fixture(scope="module")
@@ -95,8 +89,8 @@ def _open_backups(browser: Browser, socket: Path) -> Iterator[Page]:
         web.serve_console(connect, selection=select_addresses(address, {})) as link,
         open_page(browser, width=360) as page,
     ):
-        page.goto(link)
-        page.goto(link.partition("/?")[0] + "/backups")
+        log_in(page, link)
+        visit(page, "/backups")
         yield page
 
 

@@ -10,7 +10,6 @@ import pytest
 from playwright.sync_api import Browser, Dialog, Page, expect
 
 from heroctl_core.base.local_ports import find_free_ports
-from tests.harness.browser import launch_chromium
 from tests.harness.console_pages import (
     check_page,
     click,
@@ -24,12 +23,6 @@ from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.samples.console_rows import seed_failed_task, take_lock
 
 pytestmark = pytest.mark.system
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with launch_chromium() as chromium:
-        yield chromium
 
 
 @pytest.fixture
