@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from heroctl_core.base.temporary_files import temporary_directory
+from heroctl_core.errors import Unreachable
 from heroctl_core.snapshot.archive import FileKeys, open_archive
 
 from ..backups import archives, possible_loss, saves, states, stored_names
@@ -56,7 +57,8 @@ def diff_snapshots(
     machine = local.resolve_local_machine(data_dir, key_files)
     before, after = states.split_arguments(selection, before, after)
     if before is None:
-        machine = states.ignore_foreign_node(machine, addr)
+        with suppress(Unreachable):  # A stopped cluster's backups can still be compared.
+            machine = states.ignore_foreign_node(machine, addr)
     keys = machine.load_keys()
     with ExitStack() as stack:
 

@@ -7,14 +7,20 @@ import shlex
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+import click
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from heroctl_cli.main import run
+from heroctl_cli.backups.states import ignore_foreign_node
+from heroctl_cli.cluster import connection
+from heroctl_cli.cluster.local import resolve_local_machine
+from heroctl_cli.main import heroctl, run
 from heroctl_core import ControlPlane
+from heroctl_core.errors import Unreachable
+from heroctl_core.node.restores import offline
 from tests.harness.browser import find_accessibility_problems, open_page
 from tests.harness.cli.subprocesses import make_environment
 from tests.harness.console_pages import log_in, run_console, visit
@@ -154,6 +160,68 @@ def test_backups_of_the_local_cluster_are_restored_elsewhere_only_by_its_id(
     for options, expected in (("prod", own_id), (f"{other_id} --key-file {kit}", other_id)):
         _run(f"{command} --confirm-cluster {options}")
         assert json.loads(capsys.readouterr().out)["archive_cluster_id"] == expected
+
+
+@pytest.mark.parametrize(
+    ("local_id", "confirmed", "is_local"),
+    [
+        ("another", "prod", False),
+        ("prod0000", "prod", False),  # A name of hexadecimal digits can begin an id.
+        ("12345678", "12345678", True),
+        (None, "12345678", True),
+        (None, "prod", False),
+    ],
+)
+def test_only_an_id_confirms_the_local_backups(
+    site: Site,
+    other: Site,
+    local_id: str | None,
+    confirmed: str,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    is_local: bool,
+) -> None:
+    monkeypatch.setenv("HEROCTL_TOKEN_FILE", str(site.token_file))
+    monkeypatch.setattr(offline, "read_cluster_id", lambda _: local_id)
+    machine = resolve_local_machine(None, config_file=other.node.file)
+    assert machine.config is not None
+    config = replace(machine.config, cluster=replace(machine.config.cluster, name="shop"))
+    with click.Context(heroctl):
+        chosen = ignore_foreign_node(replace(machine, config=config), site.addr, confirmed)
+    assert (chosen.config is not None) is is_local
+
+
+def test_local_backups_are_not_restored_into_a_cluster_that_was_unreachable(
+    site: Site, other: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other.plane.settings.put("foreign", 1)
+    other.plane.backups.run()
+    monkeypatch.setenv("HEROCTL_CONFIG", str(other.node.file))
+    monkeypatch.setenv("HEROCTL_TOKEN_FILE", str(site.token_file))
+    connect = connection.connect
+
+    def fail_once(*_: object, **__: object) -> None:
+        monkeypatch.setattr(connection, "connect", connect)
+        raise Unreachable("no node responded")
+
+    monkeypatch.setattr(connection, "connect", fail_once)
+    command = ["snapshot", "restore-object", "--addr", site.addr, "--latest", "setting/foreign"]
+    assert run(command) == Unreachable.exit_code
+
+
+def test_exported_state_of_the_local_cluster_is_compared_and_restored_elsewhere(
+    site: Site, other: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other.plane.settings.put("exported", 1)
+    other.plane.backups.run()
+    monkeypatch.setenv("HEROCTL_CONFIG", str(other.node.file))
+    monkeypatch.setenv("HEROCTL_TOKEN_FILE", str(site.token_file))
+    monkeypatch.chdir(tmp_path)
+    _run("heroctl snapshot export state.tar.gz --latest")
+    _run(f"heroctl snapshot restore-object --addr {site.addr} state.tar.gz setting/exported")
+    assert site.plane.settings.get("exported").value == 1
+    keys = f"--key-file {other.node.key_file} --key-file {site.node.key_file}"
+    _run(f"heroctl snapshot diff --addr {site.addr} state.tar.gz live {keys}")
 
 
 def test_setup_commands(
