@@ -18,7 +18,8 @@ from ..main import heroctl
 
 # A quoted word is matched so that it is skipped: it is a user's name, whatever it contains.
 _QUOTED: Final = r"""(?<!\S)(?:\$'(?:\\.|[^'\\])*'|'[^']*'|"[^"]*")+"""
-_COMMAND: Final = re.compile(rf"{_QUOTED}|(?<![^\s(`])heroctl(?P<words>(?: [a-z][a-z-]*)+)")
+_WORD: Final = r"(?!heroctl )[a-z][a-z-]*"  # A sentence may go on with another command.
+_COMMAND: Final = re.compile(rf"{_QUOTED}|(?<![^\s(`])heroctl(?P<words>(?: {_WORD})+)")
 _ARGUMENTS: Final = re.compile(rf"(?:{_QUOTED}|(?! && | -- |[;,.] | heroctl ).)*")
 _OWN_SELECTION: Final = re.compile(r" --(addr|context|config|data-dir)\b")
 _STORED_STATE: Final = re.compile(r" --(latest|at|before)\b")

@@ -27,6 +27,7 @@ ALERT_COMMANDS = sorted({each.format("1") for rule in RULES for each in rule.com
     "expected",
     [
         "heroctl backup run{ --addr A} && heroctl backup test{ --addr A} --run",
+        "run heroctl backup verify{ --addr A} and heroctl backup run{ --addr A}",
         "heroctl job get{ --addr A} -o yaml -- -web",
         "heroctl job status{ --addr A} status",
         "heroctl setting delete{ --addr A} 'it'\"'\"'s heroctl status'",
