@@ -39,6 +39,11 @@ class AlertItem:
     acknowledgement: str = ""
     started_at: str = ""
 
+    @property
+    def has_user_text(self) -> bool:
+        """Whether `text` has the error of a user's function, which must be shown as it is."""
+        return self.name == "task_failed"
+
 
 @dataclass(frozen=True, slots=True)
 class AlertGroup:

@@ -5,14 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
+from heroctl_cli.cluster.selection import ClusterSelection
 from heroctl_cli.console import web
 from heroctl_core import Client
 from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import AlertFacts, BackupFacts
+from heroctl_core.alerts.rules import RULES
 from heroctl_core.base.clock import DAY_MS, SystemClock
 from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.catalogue.records.backup_records import CopyState, Verdict
+from heroctl_core.values.alerts import AlertProblem
 from tests.harness.console_browser import ConsoleBrowser, ConsoleResponse
 from tests.harness.in_memory.memory_node import CLUSTER, MemoryNode, ServedNode
 from tests.harness.samples.backup_history import seed_backups, seed_metrics, seed_restore_tests
@@ -49,6 +52,19 @@ def trigger_alerts(node: MemoryNode) -> Alerts:
     )  # fmt: skip
     node.alerts.evaluate()
     return node.alerts
+
+
+def test_error_of_a_task_is_not_completed_like_a_command(served: ServedNode) -> None:
+    rule = next(rule for rule in RULES if rule.name == "task_failed")
+    problem = AlertProblem("the task failed", "sync: heroctl status exited with 3")
+    status = replace(served.node.status(), alerts=(rule.build_alert("a", problem, has_unit=True),))
+    served.node.status = lambda: status
+    selection = ClusterSelection("--context shop")
+    with web.serve_console(lambda: Client(f"unix:{served.socket}"), selection=selection) as link:
+        browser = ConsoleBrowser(link)
+        browser.log_in()
+        page = browser.get("/overview")
+    assert_page_contains(page, problem.cause, "heroctl task history --context shop a")
 
 
 def test_new_cluster_shows_the_setup_steps(served: ServedNode, browser: ConsoleBrowser) -> None:
