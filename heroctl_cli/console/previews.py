@@ -29,6 +29,7 @@ from .formatting import format_number
 RestorePoint = str | int
 
 _AUDIT_RECORDS: Final = 200
+_TASKS_MAX: Final = 200  # Every refresh lists them.
 _METRICS: Final = "metrics"
 # Singular and plural labels by kind. Any other kind is shown by the name of its table.
 _LABELS: Final = {
@@ -117,12 +118,14 @@ def _count_changes(cluster: ClusterApi, revision: int) -> int:
     """Count the writes after `revision` that can change what a restore loses.
 
     Metrics, statuses, locks and backup records move the revision of an idle cluster, but the audit
-    log leaves them out. Of the writes that matter, it leaves out only the runs of tasks.
+    log leaves them out. Of the writes that matter, it leaves out only the runs of tasks. If
+    the records or the tasks are hidden from the user, or too many, every write counts.
     """
     audit = call_if_permitted(cluster.list_audit, {"limit": _AUDIT_RECORDS})
     audited = None if audit is None else find_audited_revisions(audit["items"], revision)
-    tasks = None if audited is None else call_if_permitted(cluster.tasks.list_all)
-    if audited is None or tasks is None:
+    tasks = call_if_permitted(cluster.tasks.list, {"limit": _TASKS_MAX})
+    # A node reports a total only to a user who may see every task.
+    if audited is None or tasks is None or tasks.get("total") != len(tasks["items"]):
         return max(0, cluster.get_status()["revision"] - revision)
     written = (task["meta"]["revision"] for task in tasks["items"])
     return len(audited | {later for later in written if later > revision})

@@ -17,7 +17,7 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import RecoveryError
 from heroctl_core.state.names import TASK_LOCK_PREFIX
 from tests.harness.in_memory.memory_node import ServedNode
-from tests.harness.samples.console_rows import take_lock
+from tests.harness.samples.console_rows import seed_failed_task, take_lock
 
 PLAN: dict[str, Any] = {
     "present_revision": 7,
@@ -100,13 +100,31 @@ def test_writes_of_an_idle_cluster_leave_the_preview_current(console: Console) -
     assert console.dry_runs == ["a"]
 
 
-def test_run_of_a_task_outdates_the_preview(console: Console) -> None:
-    node = console.served.node
+@pytest.mark.parametrize("is_task_hidden", [False, True])
+def test_run_of_a_task_outdates_the_preview(console: Console, is_task_hidden: bool) -> None:
+    operator = console.client
+    if is_task_hidden:
+        token = console.served.token(
+            {"resource": "operator", "name": "audit", "actions": ["read"]},
+            {"resource": "task", "name": "shop/*", "actions": ["*"]},
+        )
+        console.client = console.served.client(token)
     claim = {"cron": "30 2 29 2 *", "zone": "UTC", "runner": "batch:7", "on_lost": "leave"}
-    fence = take_lock(node, TASK_LOCK_PREFIX + "report", "batch:7")
+    fence = take_lock(console.served.node, TASK_LOCK_PREFIX + "report", "batch:7")
     console.load("1")
-    console.client.request("POST", "/v1/task-claim/report", body={**claim, "fence": fence})
+    operator.request("POST", "/v1/task-claim/report", body={**claim, "fence": fence})
     assert console.load(None).later_changes == 1
+
+
+def test_every_write_counts_with_more_than_one_page_of_tasks(
+    console: Console, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(previews, "_TASKS_MAX", 1)
+    for name in "ab":
+        seed_failed_task(console.served, name, "disk full")
+    assert console.load("1").is_current
+    take_lock(console.served.node, "leader", "ana")
+    assert not console.load(None).is_current
 
 
 def test_open_page_pauses_between_dry_runs_but_the_user_does_not(console: Console) -> None:
