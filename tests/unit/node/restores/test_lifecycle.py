@@ -93,6 +93,18 @@ def test_old_state_is_held_once_and_then_released(
         wait(lambda: is_released(held))
 
 
+def test_plan_outlasts_the_dry_runs_of_an_open_console(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive, config = _prepare_isolated_node(tmp_path)
+    monkeypatch.setattr(probing, "probe_peers", lambda *_, **__: [])
+    with ControlPlane.open(config, wait_s=0) as plane:
+        restore = plane.lifecycle.force_bootstrap
+        shown, *_ = (restore(archive, RestoreOptions(dry_run=True)) for _ in range(30))
+        restore(archive, RestoreOptions(plan=shown.plan.restore_id))
+        assert _generation(plane) == 2
+
+
 def test_confirmed_plan_is_executed_or_rejected_as_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
