@@ -140,7 +140,7 @@ def test_preview_follows_the_state_and_is_not_computed_for_an_unchanged_page(
     plane.backups.run()
     with _open_backups(browser, plane.config.socket_path()) as page:
         panel = _find_panel(page)
-        expect(panel).to_contain_text("nothing but metrics")
+        expect(panel).to_contain_text("nothing but metrics, except as the warnings say")
         expect(panel).to_contain_text("extension visits: every member replaces its own data")
         plane.metrics.append_all([("heroctl_revision", {}, [(SystemClock().time_ms(), 1.0)])])
         page.reload()
