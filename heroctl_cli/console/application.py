@@ -218,6 +218,8 @@ class ConsoleApplication:
             page = load_page(cluster, request) if load_page else result or _build_not_found_page()
         except HeroctlError as error:
             page = result or build_error_page(error)
+        # An action redirects to the bare path. With a query, the page may be a new editor.
+        confirmation = "" if request.query else self._submissions.get_confirmation(request.path)
         return _build_html_response(
             page.status,
             page.template,
@@ -230,7 +232,7 @@ class ConsoleApplication:
                 "copy_age": describe_local_state_age(cluster.age_s if cluster else None),
                 "path": request.path,
                 "token": self._session.compute_csrf_token(request.path),
-                "confirmation": self._submissions.get_confirmation(request.path),
+                "confirmation": confirmation,
                 "now_ms": request.now_ms,
                 "selection": self._selection,
             },

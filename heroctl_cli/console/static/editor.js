@@ -9,7 +9,10 @@ addEventListener('beforeunload', event => {
   if (!isLeaving && hasUnsavedText()) event.preventDefault();
   isLeaving = false;
 });
-form.querySelector('a').addEventListener('click', () => { isLeaving = true; });
+// With a modifier key, Cancel opens elsewhere and the text stays here.
+form.querySelector('a').addEventListener('click', ({ altKey, ctrlKey, metaKey, shiftKey }) => {
+  isLeaving = !(altKey || ctrlKey || metaKey || shiftKey);
+});
 
 // Neither the browser's error page nor the login page has the text, so check the console first.
 // A restarted console also has a new form token.

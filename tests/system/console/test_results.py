@@ -149,6 +149,19 @@ def test_leaving_unsaved_text_asks_first(
     assert questions == ["beforeunload"]
 
 
+def test_new_text_is_not_called_saved_and_stays_guarded(page: Page) -> None:
+    _edit(page, "my ")
+    click(page, "Save")
+    _edit(page, "new ")
+    assert page.locator("#done").is_hidden()
+    with page.context.expect_page():
+        page.get_by_role("link", name="Cancel").click(modifiers=["ControlOrMeta"])
+    page.on("dialog", lambda dialog: dialog.dismiss())
+    with page.expect_event("dialog"):
+        page.locator("main").get_by_role("link", name="Settings").click(no_wait_after=True)
+    expect(page.locator("textarea")).to_have_value("new my two")
+
+
 def test_text_outlasts_a_restart_of_the_console(browser: Browser, served: ServedNode) -> None:
     [port] = find_free_ports(1)
     arguments = "--addr", f"unix:{served.socket}", "--port", str(port)
