@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 from heroctl_core import Client
 from heroctl_core.base.clock import SystemClock
@@ -74,6 +74,7 @@ _ACTIONS: Final[Mapping[tuple[str, bool], FormHandler]] = {
 }
 _EMPTY_PAGE: Final = ConsolePage("", "base.html", None)
 _HOME_PATH: Final = "/overview"
+_EDIT: Final = "edit"
 _CONTENT_TYPES: Final = {
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
@@ -203,7 +204,7 @@ class ConsoleApplication:
 
         result = self._submissions.perform_once(request, act)
         if isinstance(result, str):
-            return ConsoleResponse(303, headers={"Location": request.path})
+            return ConsoleResponse(303, headers={"Location": _build_return_url(request)})
         return self._render_page(request, None, result)
 
     def _render_page(
@@ -218,8 +219,8 @@ class ConsoleApplication:
             page = load_page(cluster, request) if load_page else result or _build_not_found_page()
         except HeroctlError as error:
             page = result or build_error_page(error)
-        # An action redirects to the bare path. With a query, the page may be a new editor.
-        confirmation = "" if request.query else self._submissions.get_confirmation(request.path)
+        is_editor = _EDIT in request.query  # Its text is newer than the last action.
+        confirmation = "" if is_editor else self._submissions.get_confirmation(request.path)
         return _build_html_response(
             page.status,
             page.template,
@@ -237,6 +238,12 @@ class ConsoleApplication:
                 "selection": self._selection,
             },
         )
+
+
+def _build_return_url(request: PageRequest) -> str:
+    """Return the URL to show after an action. It keeps the user's choices, and closes an editor."""
+    query = urlencode({name: value for name, value in request.query.items() if name != _EDIT})
+    return f"{request.path}?{query}" if query else request.path
 
 
 def _build_not_found_page() -> ConsolePage:

@@ -17,6 +17,8 @@ _BACKUP: Final = "Last backup"
 _TEST: Final = "Last restore test"
 _RUNNING: Final = StatusBadge("none", "Running", "wait")
 _FAILED: Final = StatusBadge("bad", "failed")
+_UNKNOWN: Final = StatusBadge("warn", "unknown")
+_NO_RESULT: Final = "no result is recorded; its node may have stopped or lost the quorum"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,11 +45,15 @@ class BackupActivity:
 
 
 def summarize_activity(
-    runs: Sequence[BackupRunJson], tests: RestoreTestListJson | None
+    runs: Sequence[BackupRunJson], tests: RestoreTestListJson | None, seen_test: str = ""
 ) -> BackupActivity:
-    """Summarize the newest of `runs` and of `tests`, which list the newest first."""
+    """Summarize the newest of `runs` and of `tests`, which list the newest first.
+
+    `seen_test` is the name of the last restore test that was seen running.
+    """
     return BackupActivity(
-        _summarize_run(runs[0]) if runs else None, _summarize_tests(tests) if tests else None
+        _summarize_run(runs[0]) if runs else None,
+        _summarize_tests(tests, seen_test) if tests else None,
     )
 
 
@@ -80,10 +86,13 @@ def _judge_run(run: BackupRunJson) -> tuple[StatusBadge, str]:
     return StatusBadge("warn" if warning else "ok", "done"), reason
 
 
-def _summarize_tests(tests: RestoreTestListJson) -> Activity | None:
+def _summarize_tests(tests: RestoreTestListJson, seen_test: str) -> Activity | None:
     running = tests.get("running")
     if running and all(test["name"] != running for test in tests["items"]):
         return Activity(_TEST, _RUNNING, rfc3339(int(running)))  # A test is named by its start.
+    # Only its node knows of a running test. An earlier verdict must not pass for its result.
+    if seen_test and all(int(test["name"]) < int(seen_test) for test in tests["items"]):
+        return Activity(_TEST, _UNKNOWN, rfc3339(int(seen_test)), _NO_RESULT)
     if not tests["items"]:
         return None
     test = tests["items"][0]

@@ -82,6 +82,7 @@ class BackupsPageLoader:
     def __init__(self) -> None:
         self._previews = RestorePreviews()
         self._checks = DestinationChecks()
+        self._seen_test = ""
 
     def load(self, cluster: ClusterApi, request: PageRequest) -> ConsolePage:
         """Load the page. Only the parameters `plan` and `times` start a slow computation."""
@@ -99,7 +100,9 @@ class BackupsPageLoader:
         model = build_backups_page(
             cluster.status, backup_status, schedule, items, request, check, choice
         )
-        activity = summarize_activity(runs["items"] if runs else (), tests)
+        if tests and (running := tests.get("running")):
+            self._seen_test = running
+        activity = summarize_activity(runs["items"] if runs else (), tests, self._seen_test)
         return ConsolePage("Backups", "backups.html", replace(model, activity=activity))
 
     def _choose_backup(

@@ -27,6 +27,7 @@ function showStaleNotice(reason) {
   notice.querySelector('time').textContent = new Date(lastResponseMs).toISOString().slice(11, 16);
   notice.hidden = false;
   Object.assign(document.querySelector('.cluster .state') ?? {}, { className: 'state bad', textContent: 'Not connected' });
+  document.querySelector('.seen')?.setAttribute('hidden', '');
   document.querySelector('link[rel=icon]').setAttribute('href', '/static/icon-trouble.svg');
   if (!isFrameOnly) document.title = `${reason} – HeroCtl`;
 }

@@ -73,10 +73,12 @@ def test_open_page_stops_claiming_health_when_no_node_answers(
     check_page(page, "No response from the cluster since")
     expect(page.locator("#stale")).to_be_visible()
     expect(health).to_have_text("Not connected")
+    expect(page.get_by_text("Connected to")).to_have_attribute("hidden", "")
     assert label not in page.title()
     with _serve_again(served):
         refresh_now(page)
         expect(health).to_have_text(label)
+        expect(page.get_by_text("Connected to")).not_to_have_attribute("hidden", "")
         expect(page.locator("#stale")).to_be_hidden()
 
 

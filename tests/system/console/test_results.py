@@ -20,6 +20,7 @@ from tests.harness.console_pages import (
     visit,
 )
 from tests.harness.in_memory.memory_node import ServedNode, serve
+from tests.harness.polling import wait
 from tests.harness.samples.console_rows import seed_failed_task, take_lock
 
 pytestmark = pytest.mark.system
@@ -89,6 +90,27 @@ def test_second_restore_test_has_the_reason_as_its_heading(
         expect(page.locator("h1")).to_have_text("A restore test is in progress on this node")
     finally:
         may_end.set()
+
+
+def test_restore_test_that_leaves_no_result_is_unknown_and_keeps_the_chosen_backup(
+    page: Page, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    may_end = threading.Event()
+    monkeypatch.setattr(served.node.restore_tests, "_run_test", lambda *_: may_end.wait())
+    try:
+        visit(page, "/backups?of=chosen")
+        click(page, "Test a restore")
+        expect(page.locator("#done")).to_have_text("Started a restore test.")
+        expect(page.locator("#activity")).to_contain_text("Running")
+    finally:
+        may_end.set()
+    assert page.url.endswith("/backups?of=chosen")
+
+    def is_unknown() -> bool:
+        page.reload()
+        return "unknown – no result is recorded" in page.locator("#activity").inner_text()
+
+    wait(is_unknown)
 
 
 def test_action_without_a_quorum_has_the_reason_as_its_heading(
