@@ -232,6 +232,7 @@ class ConsoleApplication:
                 "is_live": page.is_live,
                 "copy_age": describe_local_state_age(cluster.age_s if cluster else None),
                 "path": request.path,
+                "return_url": _build_return_url(request),
                 "token": self._session.compute_csrf_token(request.path),
                 "confirmation": confirmation,
                 "now_ms": request.now_ms,

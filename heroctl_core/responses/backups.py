@@ -123,7 +123,7 @@ class PrunedJson(TypedDict):
 class DestinationJson(TypedDict):
     medium: str
     offsite: bool
-    recover_command: NotRequired[str]  # Only if the cluster has a shared configuration.
+    recover_command: NotRequired[str]  # Only for embedded nodes or a shared configuration.
 
 
 class BackupKeyJson(TypedDict):

@@ -20,6 +20,7 @@ from heroctl_core.responses.backups import (
 )
 from heroctl_core.responses.cluster import StatusJson
 
+from ...cluster.health import Health, assess_health
 from .. import copies, recovery
 from ..backup_activity import BackupActivity, summarize_activity
 from ..cluster import ClusterApi, call_if_permitted
@@ -189,7 +190,7 @@ def build_backups_page(
         format_entry(now_ms - now_ms % _HOUR_MS),
         choice,
         build_query_string(**{**shown, "from": first, "plan": 1}),
-        "" if duration_s is None else f"about {format_age(duration_s)}",
+        "" if duration_s is None else format_age(duration_s),
         schedule.get("keeps", {}).get("every_second_days", 0),
         recovery.build_recovery_chart(tests, now_ms) if tests else None,
         recovery.list_recent_restore_tests(tests, _RECENT_TESTS),
@@ -229,7 +230,7 @@ def _build_backup_summary_tiles(
     keys = (_summarize_backup_key(key, now_ms) for key in backup_status.get("keys", ())[:1])
     return (
         _summarize_next_backup(status, backup_status, schedule, now_ms),
-        _summarize_backup_lag(backup_status),
+        _summarize_backup_lag(backup_status, assess_health(status)),
         _summarize_retention(backup_status, schedule),
         *keys,
     )
@@ -250,7 +251,7 @@ def _summarize_next_backup(
     return SummaryTile("Next backup", format_time(backup_status["next_run"], now_ms), note)
 
 
-def _summarize_backup_lag(backup_status: BackupStatusJson) -> SummaryTile:
+def _summarize_backup_lag(backup_status: BackupStatusJson, health: Health) -> SummaryTile:
     """Summarize the backup lag of each destination, as `heroctl backup status` reports it."""
     if (lag := backup_status.get("exposure")) is None:
         note = "Enable backup.continuous to upload changes between backups."
@@ -266,6 +267,10 @@ def _summarize_backup_lag(backup_status: BackupStatusJson) -> SummaryTile:
         f"{name}: {entry['problem']}" for name, entry in destinations if entry["problem"]
     ]:
         return SummaryTile("Backup lag", lag_text, "; ".join(problems), "warn")
+    if health.recovery_point is None:
+        return SummaryTile(
+            "Backup lag", "Unknown", f"Recovery point: {health.recovery_text}.", "warn"
+        )
     limit = " These are upper bounds; the leader has exact values." if lag["at_most"] else ""
     return SummaryTile("Backup lag", lag_text, f"Changes are uploaded at a fixed interval.{limit}")
 

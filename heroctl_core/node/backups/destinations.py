@@ -25,6 +25,7 @@ from ...backup.stored_archives import (
     StoredBackups,
     split_results_and_errors,
 )
+from ...base.formatting import shell_quote
 from ...base.schedule import Schedule
 from ...catalogue.records.backup_records import LOCAL_PREFIX
 from ...catalogue.records.backup_store import Backups
@@ -113,8 +114,17 @@ def open_stored_backups(
             open_retention(config, replicator, backups, storage, surveyor, keys)
             for storage in storages
         ],
-        describe_destinations(config.backup.storage, is_shared=config.cluster.shared),
+        describe_destinations(
+            config.backup.storage, recover_options=_format_recover_options(config)
+        ),
     )
+
+
+def _format_recover_options(config: Config) -> str | None:
+    """Return what `heroctl recover` needs besides the URL, or None if it needs a server.yaml."""
+    if config._is_from_arguments:
+        return f" --data-dir {shell_quote(config.node.data_dir.absolute())}"
+    return "" if config.cluster.shared else None
 
 
 def list_archives(

@@ -12,6 +12,7 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from heroctl_cli.console import web
+from heroctl_cli.main import run
 from heroctl_core import Client, ControlPlane
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.load import load_socket_path
@@ -115,6 +116,25 @@ def test_backup_reaches_the_bucket_and_the_printed_command_recovers_it(
     with ControlPlane.open(config_file) as recovered:
         assert recovered.settings.get("rate").value == 7
         assert recovered.secrets.get("db").value == b"s3cret"
+
+
+def test_printed_command_recovers_an_embedded_node(browser: Browser, tmp_path: Path) -> None:
+    data_dir = tmp_path / "my data"
+    key_file = tmp_path / "cluster.key"
+    assert run(["key", "generate", str(key_file)]) == 0
+    (tmp_path / "backups").mkdir()
+    options = {"key_file": key_file, "backup": str(tmp_path / "backups")}
+    with ControlPlane.open(data_dir=data_dir, socket=True, **options) as plane:
+        plane.settings.put("rate", 7)
+        plane.backups.run()
+        with _open_backups(browser, data_dir / "heroctl.sock") as page:
+            command = page.locator(".cmd code", has_text="heroctl recover").text_content() or ""
+    shutil.rmtree(data_dir)
+
+    answers = {"recovery kit: ": key_file.read_text(), "[y/N]": "y", "to restore:": "heroctl"}
+    answer_on_terminal(shlex.split(command)[1:], answers)
+    with ControlPlane.open(data_dir=data_dir, **options) as recovered:
+        assert recovered.settings.get("rate").value == 7
 
 
 def test_results_of_backups_and_restore_tests_agree_with_the_command_line(

@@ -116,12 +116,15 @@ def test_restore_test_that_leaves_no_result_is_unknown_and_keeps_the_chosen_back
 def test_action_without_a_quorum_has_the_reason_as_its_heading(
     page: Page, served: ServedNode
 ) -> None:
-    visit(page, "/tasks/report")
+    visit(page, "/tasks/report?of=choice")
     served.node.replicator.go_read_only()
     click(page, "Run now")
     expect(page.locator("h1")).to_contain_text("The cluster is read-only: no majority")
     check_page(page, "Bring the missing nodes back")
     assert "consistency" not in page.locator("main").inner_text()
+    expect(page.get_by_text("Back to the page")).to_have_attribute(
+        "href", "/tasks/report?of=choice"
+    )
 
     served.node.replicator.go_normal()
     refresh_now(page)

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from heroctl_cli.console.copies import BackupRow, build_backup_table
 from heroctl_cli.console.restoring import build_backup_panel
+from heroctl_core.backup.health.lag import DestinationLag, LagSummary
 from heroctl_core.catalogue.records.backup_records import CopyState, RunState
+from heroctl_core.server.status import Status
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.samples.backup_history import seed_backups, seed_restore_tests
+from tests.harness.samples.cluster_status import make_alert
 
 
 def test_page_offers_restore_commands_for_the_selected_backup(
@@ -21,7 +26,7 @@ def test_page_offers_restore_commands_for_the_selected_backup(
     page = browser.get("/backups")
     assert "Every backup has a verified copy." in page.text and "1–14 of 16" in page.text
     assert f"heroctl snapshot restore --online --dry-run {newest['name']}" in page.text
-    assert "Duration about 35 seconds" in page.text
+    assert "The last restore test took 35 seconds" in page.text
     chosen = browser.get(f"/backups?of={names[1]}&from=1").text
     assert "Restore the backup of yesterday" in chosen
     assert f"heroctl snapshot restore --online {yesterday['name']}" in chosen
@@ -69,3 +74,16 @@ def test_form_starts_a_backup_and_rejects_other_actions(
     [run] = served.node.backups.runs()
     assert (run.state, run.by_hand) == (RunState.REQUESTED, True)
     assert browser.post("/backups", {"token": token, "do": "retention/far"}).status == 400
+
+
+def test_backup_lag_is_unknown_while_the_recovery_point_is(
+    served: ServedNode, browser: ConsoleBrowser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now_ms = served.node.replicator.clock_ms()
+    lags = (DestinationLag("far", None, 1, now_ms),)
+    served.node.outlook = LagSummary(lags, ["far"], now_ms, leads=True, has_leader=True)
+    assert "Backup lag 0 s (far)" in browser.get("/backups").text
+    to_json = Status.to_json
+    conflict = {"alerts": [make_alert("timeline_conflict")]}
+    monkeypatch.setattr(Status, "to_json", lambda *arguments: to_json(*arguments) | conflict)
+    assert "Backup lag Unknown" in browser.get("/backups").text
