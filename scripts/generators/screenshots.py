@@ -30,7 +30,7 @@ ROOT = Path(__file__).resolve().parents[2]
 DIRECTORY = ROOT / "docs/pictures"
 PICTURES: dict[str, tuple[str, Any, int]] = {  # name: page, colours, height
     "console": ("/overview", "light", 780),
-    "console-backups": ("/backups", "light", 780),
+    "console-backups": ("/backups", "light", 920),
     "console-job": ("/jobs/pay-api", "dark", 800),
 }
 WIDTH = 1360
@@ -162,6 +162,7 @@ def _take_screenshots(link: str) -> None:
             page.context.add_cookies(cookies)
             page.route("**/console.css", _serve_adjusted_css)
             page.goto(link.partition("/?")[0] + path)
+            page.get_by_role("link", name="Healthy").wait_for()  # That takes a few seconds.
             if name == "console-backups":
                 page.get_by_text("Data loss").wait_for()  # Wait for the restore plan.
                 page.get_by_text("Any state from").wait_for()
