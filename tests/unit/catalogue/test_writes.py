@@ -191,7 +191,7 @@ def test_grants_are_not_authorized_against_stale_rows(
     replicator.go_read_only()
     with pytest.raises(ReadOnly, match="a linearizable read"):
         catalogue.submit(command, Actor("ci", (everything,)))
-    assert "a write" in str(catalogue.submit(command).exception())
+    assert "the cluster is read-only" in str(catalogue.submit(command).exception())
 
 
 def test_unencodable_command_is_rejected(catalogue: Catalogue) -> None:

@@ -169,7 +169,9 @@ def test_reads_without_quorum_succeed_with_a_staleness_warning(
     warning = json.loads(cli("job", "list", "-o", "json", "--allow-stale").err.splitlines()[0])
     assert warning["type"] == "warning"
     # The reason comes last, because for a split-brain conflict it ends in a command to copy.
-    assert re.search(r"revision 1, \d+\.\d s old: no majority .* refused$", warning["message"])
+    assert re.search(
+        r"revision 1, \d+\.\d s old: .*: no majority .* reachable$", warning["message"]
+    )
     refused = cli("job", "put", "-f", path)
     assert (refused.code, refused.out) == (4, "")
     assert "--force-bootstrap" in refused.err

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.backups.restores import print_report
-from heroctl_cli.console.restoring import build_restore_preview
+from heroctl_cli.console.previews import summarize_plan
 from heroctl_core.backup.runs.save import unwrap_keyring
 from heroctl_core.node.restores.offline import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
@@ -38,7 +38,7 @@ def test_plan_and_result_name_each_revived_token(
     ]
     report = restore(archive, node.local(), REVIVE).to_json()
     print_report(report, with_losses=False)
-    console = build_restore_preview(report, 0).revived_tokens
+    console = summarize_plan(report, ()).revived_tokens
     for text in (capsys.readouterr().out, str(console), str(report["evidence"])):
         assert all(each.command in text for each in revived)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.backups.restores import print_report
-from heroctl_cli.console.restoring import build_restore_preview
+from heroctl_cli.console.previews import summarize_plan
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.codec import unpack
@@ -79,7 +79,7 @@ def test_revoked_tokens_stay_revoked_and_are_named(
     revoked = {"again": "replaced", "ci": "replaced", "old": "deleted", "short": "expired"}
     assert (report["revoked"], report["revived"]) == (revoked, [])
     print_report(report)
-    for text in (capsys.readouterr().out, str(build_restore_preview(report, 0).revived_tokens)):
+    for text in (capsys.readouterr().out, str(summarize_plan(report, ()).revived_tokens)):
         assert "--revive-tokens" in text and "old (deleted)" in text
 
 
