@@ -116,7 +116,7 @@ class ConsoleApplication:
         self._client = client
         self._connect = connect
         self._selection = selection
-        self._pages = {**_PAGES, ("backups", False): backups.BackupsPageLoader().load}
+        self._pages = _create_page_loaders()
         self._submissions = FormSubmissions()
 
     def handle_request(
@@ -239,6 +239,11 @@ class ConsoleApplication:
                 "selection": self._selection,
             },
         )
+
+
+def _create_page_loaders() -> Mapping[tuple[str, bool], PageLoader]:
+    """Return every page of one console. The backups page keeps results between requests."""
+    return {**_PAGES, ("backups", False): backups.BackupsPageLoader().load}
 
 
 def _build_return_url(request: PageRequest) -> str:

@@ -230,7 +230,7 @@ def report_state(node: ControlPlane, client: Client) -> None:
     with web.serve_console(lambda: Client(node.address)) as link:
         browser = ConsoleBrowser(link)
         browser.log_in()
-        for page, has_name in application._PAGES:
+        for page, has_name in application._create_page_loaders():
             response = browser.get(f"/{page}/embedded" if has_name else f"/{page}")
             send_report(collector, "console", response.html.replace("<wbr>", ""))
 

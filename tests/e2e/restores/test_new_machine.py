@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.console.copies import build_backup_table
-from heroctl_cli.console.restoring import build_restore_panel
+from heroctl_cli.console.restore_methods import build_disaster_method
 from heroctl_core import ControlPlane, outline
 from heroctl_core.config.load import load
 from heroctl_core.crypto.keys import generate_key_file
@@ -243,7 +243,7 @@ def test_disaster_command_of_the_console_works(lost: Lost, heroctl: CheckedCli) 
         wait(lambda: plane.stored.overview().snapshots)
         status = plane.stored.overview().to_json()
     [row] = build_backup_table(status, 1, 1).rows
-    command = build_restore_panel(row, [], None, status["destinations"]).methods[-1].command
+    command = build_disaster_method(row, status["destinations"]).command
     heroctl(*shlex.split(command)[1:], "--address", lost.new.raft, *AS_PROD, DESTROYED)
     with ControlPlane.open(lost.new.config_file) as plane:
         assert len(plane.settings.list()) == 2

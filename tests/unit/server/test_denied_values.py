@@ -190,7 +190,7 @@ def fetch_all_pages(caller: Caller) -> Iterator[tuple[str, str]]:
     with web.serve_console(lambda: Client(address, token=caller.token, fail_fast=True)) as link:
         browser = ConsoleBrowser(link)
         browser.log_in()
-        for page, has_name in application._PAGES:
+        for page, has_name in application._create_page_loaders():
             for end in [f"/{name}" for name in names] if has_name else ["", f"?{question}"]:
                 response = browser.get(f"/{page}{end}")
                 assert response.status < 500, response.text
