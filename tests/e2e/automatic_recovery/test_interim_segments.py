@@ -56,7 +56,7 @@ def replace_during_download(service: RecoveringService, node: ControlPlane) -> I
 
     def replace(_: DirectoryStorage, name: str) -> None:
         if name in interim & list_segments(service):
-            node.continuous_backup.flush()
+            node._continuous_backup.flush()
             wait(lambda: not interim & list_segments(service))
 
     with intercept_directories(replace, "get"), intercept_directories(keep_last, "delete"):

@@ -59,7 +59,7 @@ def test_only_a_manual_backup_fills_an_empty_directory(
     assert os.listdir(far) == []
 
     examine_backup_setup(node.config)  # Without the cluster's records, it cannot know better.
-    findings = node.doctor.examine(actor=OPERATOR)
+    findings = node._doctor.examine(actor=OPERATOR)
     assert ("far", "fail", MOUNT_HINT) in [(f.subject, f.level, f.action) for f in findings]
     assert MOUNT_HINT in take_automatic_snapshot(node)
     assert not [path for path in far.rglob("*") if path.is_file()]
@@ -82,5 +82,5 @@ def test_copied_snapshots_without_their_metadata_are_no_mount_point(
 ) -> None:
     for path in (service.directory / "disk").glob("*.tar.gz"):
         path.rename(service.directory / "far" / path.name)
-    findings = node.doctor.examine(actor=OPERATOR)
+    findings = node._doctor.examine(actor=OPERATOR)
     assert MOUNT_HINT not in [finding.action for finding in findings]

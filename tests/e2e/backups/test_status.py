@@ -70,7 +70,7 @@ def test_hook_with_a_mistyped_path_fails_the_status_and_the_doctor(
         wait(lambda: "shpo.db" in "".join(cp.backups.status().failures))
         with Client(cp.address) as client:
             assert "extension shop cannot save" in client.backups.status().failures[0]
-        failed = [each for each in cp.doctor.examine(actor=OPERATOR) if each.level == "fail"]
+        failed = [each for each in cp._doctor.examine(actor=OPERATOR) if each.level == "fail"]
         assert [each.subject for each in failed] == ["hooks"]
         assert run("backup", "status") == run("backup", "doctor") == 1
         with pytest.raises(PartialCopy):
@@ -91,7 +91,7 @@ def test_verification_records_damage_but_no_deletion_in_the_nodes_own_directory(
         def is_intact() -> bool:
             if is_command:
                 return run("backup", "verify") == 0
-            return not any(each.problems for each in cp.repository.verify().destinations)
+            return not any(each.problems for each in cp._repository.verify().destinations)
 
         cp.backups.run()  # The first scheduled snapshot must not have the revision of the next.
         cp.settings.put("earlier", 1)

@@ -55,7 +55,7 @@ def store_invoice(node: ControlPlane) -> None:
     """Write after the first snapshot, so that a restore needs the change segments too."""
     wait(lambda: node.backups.archives() and list(STORE.glob("*.tar.gz")))
     node.settings.put("invoice", 7)
-    wait(lambda: not node.continuous_backup.flush().behind)
+    wait(lambda: not node._continuous_backup.flush().behind)
 
 
 def lose_sole_node(form: str) -> Callable[..., ControlPlane]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from heroctl_core.toolkit.documents import parse_values, read_text_file
+from heroctl_core.config.documents import parse_values, read_text_file
 
 ENVIRONMENT = {"SHOP_OVERRIDDEN": "environment"}
 _ENV_FILE = r"""

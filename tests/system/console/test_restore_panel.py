@@ -240,8 +240,8 @@ def test_refusals_and_failures_are_not_kept(
     dry_runs = _record_dry_runs(monkeypatch, RecoveryError("no copy is intact"), PLAN)
     seed_backups(served.node, days=2)
     served.node.replicator.go_read_only()
-    describe_timelines = served.node.repository.describe_timelines
-    monkeypatch.setattr(served.node.repository, "describe_timelines", fail)
+    describe_timelines = served.node._repository.describe_timelines
+    monkeypatch.setattr(served.node._repository, "describe_timelines", fail)
     with _open_backups(browser, served.socket) as page:
         expect(_find_panel(page)).to_contain_text("needs a quorum")
         served.node.replicator.go_normal()
@@ -250,7 +250,7 @@ def test_refusals_and_failures_are_not_kept(
         page.evaluate(REFRESH_JS)
         assert len(dry_runs) == 1
         expect(page.locator("main")).to_contain_text("The check failed: far does not respond")
-        monkeypatch.setattr(served.node.repository, "describe_timelines", describe_timelines)
+        monkeypatch.setattr(served.node._repository, "describe_timelines", describe_timelines)
         page.reload()
         expect(_find_panel(page)).to_contain_text("3 jobs")
         expect(page.locator("main")).to_contain_text("No restorable time was found.")

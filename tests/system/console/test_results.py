@@ -81,7 +81,7 @@ def test_second_restore_test_has_the_reason_as_its_heading(
     page: Page, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     may_end = threading.Event()
-    monkeypatch.setattr(served.node.restore_tests, "_run_test", lambda *_: may_end.wait())
+    monkeypatch.setattr(served.node._restore_tests, "_run_test", lambda *_: may_end.wait())
     try:
         visit(page, "/backups")
         click(page, "Test a restore")
@@ -96,7 +96,7 @@ def test_restore_test_that_leaves_no_result_is_unknown_and_keeps_the_chosen_back
     page: Page, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     may_end = threading.Event()
-    monkeypatch.setattr(served.node.restore_tests, "_run_test", lambda *_: may_end.wait())
+    monkeypatch.setattr(served.node._restore_tests, "_run_test", lambda *_: may_end.wait())
     try:
         visit(page, "/backups?of=chosen")
         click(page, "Test a restore")

@@ -21,7 +21,7 @@ class SlowNode:
 
     def __init__(self, *, stalls_s: float, completes_s: float) -> None:
         self.now_s = 0.0
-        self.continuous_backup = self
+        self._continuous_backup = self
         self._stalls_s = stalls_s
         self._completes_s = completes_s
 
