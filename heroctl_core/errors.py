@@ -30,7 +30,7 @@ from typing import Any, ClassVar, Final, Literal, Self
 from . import limits
 from .base.quoting import shorten
 from .base.redaction import redact, redact_excerpt
-from .released_messages import describes_bug_in_apply, strip_location
+from .recorded_phrases import describes_bug_in_apply, strip_location
 
 REJECT_REASONS: Final = {
     # reason: (exit code, HTTP status)

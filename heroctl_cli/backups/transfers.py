@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 
 from heroctl_core import Client, build_path
 from heroctl_core.errors import UsageError
-from heroctl_core.released_messages import is_unknown_parameter
+from heroctl_core.recorded_phrases import is_unknown_parameter
 
 if TYPE_CHECKING:
     from typing import BinaryIO

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from heroctl_core import released_messages
+from heroctl_core import recorded_phrases
 from heroctl_core.base.formatting import format_count
 from heroctl_core.responses.cluster import CONFLICT_ALERTS
 
@@ -160,7 +160,7 @@ def _list_open_steps(
     may do without these on purpose.
     """
     is_open = {
-        conditions.BACKUPS_OFF: released_messages.BACKUPS_OFF in _get_reported_text(status),
+        conditions.BACKUPS_OFF: recorded_phrases.BACKUPS_OFF in _get_reported_text(status),
         conditions.KEY_NOT_COPIED: any(alert["name"] == "key_not_copied" for alert in alerts),
         conditions.UNTESTED: status.get("restore_tested_at", _UNKNOWN) is None,
     }
@@ -195,13 +195,13 @@ def _find_recovery_point(
         return None, lag["text"]
     if point is None:
         return None, _UNKNOWN
-    is_known = point["text"] != released_messages.UNREADABLE_RECOVERY_POINT
+    is_known = point["text"] != recorded_phrases.UNREADABLE_RECOVERY_POINT
     return (point if is_known else None), point["text"]
 
 
 def _is_unreadable(status: StatusJson) -> bool:
     texts = [_get_reported_text(status), *status["warnings"]]
-    return any(released_messages.UNREADABLE_BACKUPS in text for text in texts)
+    return any(recorded_phrases.UNREADABLE_BACKUPS in text for text in texts)
 
 
 def _get_reported_text(status: StatusJson) -> str:

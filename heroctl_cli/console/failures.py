@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from heroctl_core.errors import Denied, HeroctlError, NotFound, OutcomeUnknown, Unreachable
-from heroctl_core.released_messages import describe_as_refused_write, strip_stale_read_hint
+from heroctl_core.recorded_phrases import describe_as_refused_write, strip_stale_read_hint
 
 from .page import ConsolePage
 

@@ -45,7 +45,7 @@ from heroctl_core.crypto.keys import (
 from heroctl_core.errors import FileFault, NoKey, UsageError
 from heroctl_core.node.keys.cache import choose_offline_backup_key, read_key_cache
 from heroctl_core.node.keys.files import find_missing_key
-from heroctl_core.released_messages import RECOVER_HINT
+from heroctl_core.recorded_phrases import RECOVER_HINT
 
 from ..cluster import local
 from ..cluster.local_arguments import list_embedded_destinations, load_aws_defaults

@@ -25,7 +25,7 @@ from ..errors import (
     Overloaded,
     Unreachable,
 )
-from ..released_messages import REQUEST_ID_LABEL
+from ..recorded_phrases import REQUEST_ID_LABEL
 from .dialing import LookupPending, NodeAddress
 from .response_parser import MalformedResponse
 from .wire import ClientRequest, ConnectFailed, ForeignResponse, ResponseLost

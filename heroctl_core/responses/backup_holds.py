@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ..released_messages import SELF_CONFIRMING
+from ..recorded_phrases import SELF_CONFIRMING
 
 if TYPE_CHECKING:
     from .cluster import StatusJson

@@ -20,7 +20,7 @@ from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.members import serialize_members
 from ..catalogue.reads import may_list_any, may_see_table
 from ..raft.interface import Member, Mode, RaftStatus
-from ..released_messages import UNREADABLE_RECOVERY_POINT
+from ..recorded_phrases import UNREADABLE_RECOVERY_POINT
 from ..responses.backups import LagJson, RecoveryPointJson
 from ..responses.cluster import OptionalStatusJson, SizesJson, StatusJson, TlsJson
 from ..state.permissions import RESOURCES

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from ..released_messages import READY_VERSION
+from ..recorded_phrases import READY_VERSION
 from .job_volumes import PlacedVolume, parse_placed_volumes
 
 if TYPE_CHECKING:

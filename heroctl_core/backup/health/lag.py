@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from ...base.clock import rfc3339
 from ...catalogue.records.backup_records import Archive, UploadedChanges
 from ...catalogue.records.copy_states import ConfirmedArchive, JudgedArchive
-from ...released_messages import UNREADABLE_BACKUPS, UNREADABLE_RECOVERY_POINT
+from ...recorded_phrases import UNREADABLE_BACKUPS, UNREADABLE_RECOVERY_POINT
 from .recovery_point import UNKNOWN_TEXT, RecoveryPoint, compute_snapshot_recovery_point
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from ...catalogue.records.backup_records import (
 from ...catalogue.records.copy_states import JudgedArchive, find_good_locations
 from ...catalogue.records.record_types import PolicyAge
 from ...config.retention_policy import RetentionPolicy
-from ...released_messages import describes_lack_of_space, is_error_of
+from ...recorded_phrases import describes_lack_of_space, is_error_of
 from ..health.safety import BackupEvidence
 from ..inventory.evicted import has_verdict, infer_evicted_records, infer_records_before
 from ..naming.ownership import Owner, TimelineCheck

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...errors import RecoveryError
 from ...raft.interface import Replicator
-from ...released_messages import UNCONFIRMED
+from ...recorded_phrases import UNCONFIRMED
 
 
 def refuse_in_rehearsal(replicator: Replicator) -> None:

@@ -13,7 +13,7 @@ from typing import Final
 from ...catalogue.records.backup_records import CopyState
 from ...catalogue.records.backup_store import Backups
 from ...errors import StorageUnavailable
-from ...released_messages import EMPTY_DIRECTORY
+from ...recorded_phrases import EMPTY_DIRECTORY
 from ..naming.names import parse_archive_name
 from .base import BackupStorage
 from .directory import DirectoryStorage, is_bare_directory

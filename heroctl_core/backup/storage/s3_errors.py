@@ -25,7 +25,7 @@ from ...errors import (
     StorageError,
     StorageUnavailable,
 )
-from ...released_messages import FULL_HINT, FULL_MESSAGE
+from ...recorded_phrases import FULL_HINT, FULL_MESSAGE
 from .base import advise_creation
 
 # S3 rejects signatures that are 15 minutes off. This leaves room for a slow upload.

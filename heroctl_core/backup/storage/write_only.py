@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from ...errors import FileFault, PermissionMissing, StorageDenied, StorageError
-from ...released_messages import DECLARATION_HINT
+from ...recorded_phrases import DECLARATION_HINT
 from .base import BackupStorage
 
 T = TypeVar("T")

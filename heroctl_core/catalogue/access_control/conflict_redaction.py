@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import Final
 
-from ... import released_messages
+from ... import recorded_phrases
 from ...base.callbacks import GuardedFuture
 from ...base.json_text import HIDDEN
 from ...errors import Conflict
@@ -42,11 +42,11 @@ def redact_conflict(error: Conflict, actor: Actor) -> Conflict:
 
 
 def _redact_message(message: str, actor: Actor) -> str:
-    if held := released_messages.find_lock_holder(message):
+    if held := recorded_phrases.find_lock_holder(message):
         lock, start = held
         if actor._is_read_denied("lock", lock):
             return message[:start] + HIDDEN
-    for resource, start, end in released_messages.find_conflicting_names(message):
+    for resource, start, end in recorded_phrases.find_conflicting_names(message):
         # Long messages are truncated, and a permission cannot be checked for a part of a name.
         if message.endswith("...") or not actor.may_see(resource, message[start:end]):
             return message[:start] + HIDDEN + message[end:]

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ...errors import NotApplied, UsageError
-from ...released_messages import strip_stale_read_hint
+from ...recorded_phrases import strip_stale_read_hint
 from ..reads import StateReader
 from .authorization import Actor, Credential, build_token_expired_error
 

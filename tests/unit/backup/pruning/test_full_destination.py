@@ -23,7 +23,7 @@ from heroctl_core.catalogue.records.backup_records import (
     replace_archive_copy,
 )
 from heroctl_core.errors import CommandRejected, StorageDenied
-from heroctl_core.released_messages import FULL_HINT
+from heroctl_core.recorded_phrases import FULL_HINT
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.backups.shop_backups import NOW_MS, OURS, Shop, names_at, outline_of
 from tests.harness.clock import ManualClock

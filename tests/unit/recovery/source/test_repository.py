@@ -22,11 +22,11 @@ from heroctl_core.errors import (
     UsageError,
     WrongKey,
 )
+from heroctl_core.recorded_phrases import ENDS_WITH_BEFORE_OPTION
 from heroctl_core.recovery.source.downloads import Reporter
 from heroctl_core.recovery.source.replay import load_snapshot_for_replay
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
-from heroctl_core.released_messages import ENDS_WITH_BEFORE_OPTION
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.state.commands import PutNode

@@ -1,6 +1,6 @@
-"""Recognize the messages of released nodes. No other module may depend on our own wording.
+"""Phrases that are recorded or sent, and later recognized. No other module matches our own wording.
 
-A released node sends no code for these cases, and its wording can no longer change. The same holds
+Records and responses have no code for these cases, so their wording cannot change. The same holds
 for the rejections of the state machine: they are replicated, so every release must produce the same
 text. To distinguish a new case, add a reason or a field to the response instead.
 """

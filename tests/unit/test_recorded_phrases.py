@@ -16,7 +16,7 @@ from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.client.wire import parse_error_response
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.orchestration.scheduler.progress import _describe_replica
-from heroctl_core.released_messages import (
+from heroctl_core.recorded_phrases import (
     BACKUP_OBSTACLES,
     NO_RECOVERY_POINT,
     OTHER_NODE_STEP,
