@@ -35,8 +35,8 @@ _CREDENTIAL_LINE: Final = re.compile(
     r"(?:export\s+)?(aws_(?:access_key_id|secret_access_key|session_token))\s*=\s*(.*)",
     re.IGNORECASE,
 )
-# A comment follows a space, because a secret may contain either character.
-_CREDENTIAL_VALUE: Final = re.compile(r"""(?:(["'])(.*?)\1|(\S*))(?:\s+[#;].*)?""")
+# In ~/.aws/credentials, a semicolon after a space also begins a comment, unless it is in quotes.
+_BEFORE_INI_COMMENT: Final = re.compile(r"""(?:"[^"]*"|'[^']*'|(?!\s;).)*""")
 _CREDENTIALS_HINT: Final = "write two lines: AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..."
 # The platform sets these for every process, so the server sees them too.
 _ROLE_VARIABLES: Final = ("AWS_EC2_METADATA_", "AWS_CONTAINER_", "AWS_WEB_IDENTITY_", "AWS_ROLE_")
@@ -282,15 +282,17 @@ def _parse_credential_line(line: str, location: str) -> tuple[str, str]:
     """Return the name and value in a line, which are empty if it sets no credential."""
     if (entry := _CREDENTIAL_LINE.fullmatch(line)) is None:
         return "", ""
+    from ..importing.env_file import parse_single_value  # Few commands need python-dotenv.
+
     name = entry[1].upper()
-    match = _CREDENTIAL_VALUE.fullmatch(entry[2])
-    if match is None and entry[2].startswith(("#", ";")):
+    quote, value = parse_single_value(_BEFORE_INI_COMMENT.findall(entry[2])[0])
+    has_space = not quote and len(value.split()) > 1
+    if has_space and value.startswith(("#", ";")):
         return "", ""  # The line has a comment, but no value.
-    value = entry[2] if match is None else match[2] or match[3] or ""
     if problem := find_character_error(value):
         hint = "copy it again without typographic or invisible characters"
         raise UsageError(f"{location}: the value of {name} {problem}", hint=hint)
-    if match is None:
+    if has_space:
         hint = "put it in quotes, or start a comment with #"
         raise UsageError(f"{location}: the value of {name} has a space in it", hint=hint)
     return name, value
