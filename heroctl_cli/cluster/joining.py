@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
+from heroctl_core.base.clock import parse_rfc3339
 from heroctl_core.base.formatting import format_age
 
 if TYPE_CHECKING:
@@ -32,6 +32,6 @@ def describe_recent_joins(alerts: Iterable[ActiveAlertJson], now_s: float) -> st
 
 def _describe_join(alert: ActiveAlertJson, now_s: float) -> str:
     name = alert["subject"] or "a member"  # The caller may not have permission to read the alert.
-    since = alert.get("since")
-    age_s = now_s - datetime.fromisoformat(since).timestamp() if since else 0
+    since = alert["since"]
+    age_s = now_s - parse_rfc3339(since) / 1000 if since else 0
     return f"{name} joined {format_age(max(0, int(age_s)))} ago"

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from datetime import datetime
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from heroctl_core.base.clock import parse_duration_s, rfc3339
+from heroctl_core.base.clock import parse_duration_s, parse_rfc3339, rfc3339
 from heroctl_core.base.formatting import format_count
 from heroctl_core.errors import CommandRejected, UsageError
 
@@ -100,7 +99,7 @@ def _add_time_range_options(function: F) -> F:
     for name, text in (("until", "before"), ("since", "from")):
         function = click.option(
             f"--{name}", metavar="TIME", callback=_parse_time_option,
-            help=f"Show only samples {text} this time (RFC 3339, or an age: 30m, 6h, 2d).",
+            help=f"Show only samples {text} this time (RFC 3339, or an age: 30m, 1h30m, 2d).",
         )(function)  # fmt: skip
     return function
 
@@ -114,7 +113,7 @@ def _parse_time_option(
     if (span := parse_duration_s(text)) is not None:
         return rfc3339(int((time.time() - span) * 1000))
     try:
-        datetime.fromisoformat(text)
+        parse_rfc3339(text)
     except ValueError as error:
         allowed = "an age such as 30m, 6h or 2d, or a time such as 2027-01-01T00:00:00Z"
         raise UsageError(f"invalid --{parameter.name} {text!r}; allowed: {allowed}") from error
@@ -219,7 +218,7 @@ def _graph_metric_series(addr: str | None, series: str, labels: dict[str, str], 
 
 @lru_cache(maxsize=4096)  # Many series share the same timestamps.
 def _parse_unix_seconds(timestamp: str) -> int:
-    return int(datetime.fromisoformat(timestamp).timestamp())
+    return parse_rfc3339(timestamp) // 1000
 
 
 def _draw_sparkline(values: dict[int, float]) -> str:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from itertools import pairwise
 from typing import Final
 
 from heroctl_core.base import formatting as base_formatting
+from heroctl_core.base.clock import parse_rfc3339
 from heroctl_core.responses.resources import SeriesJson
 
 from .formatting import format_number
@@ -37,7 +37,7 @@ def merge_series_by_time(
     values_by_time: dict[int, list[float]] = {}
     for one_series in series:
         for timestamp, value in one_series["samples"]:
-            time_ms = round(datetime.fromisoformat(timestamp).timestamp() * 1000)
+            time_ms = parse_rfc3339(timestamp)
             values_by_time.setdefault(time_ms, []).append(value)
     return {time_ms: combine(values_by_time[time_ms]) for time_ms in sorted(values_by_time)}
 

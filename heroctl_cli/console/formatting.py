@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from urllib.parse import quote, urlencode
 
+from heroctl_core.base.clock import parse_rfc3339
 from heroctl_core.base.formatting import format_age
 from heroctl_core.base.schedule import Schedule, find_cron_error
 
@@ -101,7 +102,7 @@ def build_query_string(**parameters: object) -> str:
 
 def format_time_ago(text: str, now_ms: int, suffix: str = "ago") -> str:
     """Format how long ago an RFC 3339 time was, such as `4 hours ago`."""
-    seconds = now_ms // 1000 - int(datetime.fromisoformat(text).timestamp())
+    seconds = now_ms // 1000 - parse_rfc3339(text) // 1000
     return f"{format_age(max(0, seconds))} {suffix}"
 
 

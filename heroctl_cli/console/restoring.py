@@ -6,10 +6,9 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from typing import Final
 
-from heroctl_core.base.clock import rfc3339
+from heroctl_core.base.clock import parse_rfc3339, rfc3339
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.errors import UsageError
 from heroctl_core.responses.backups import DestinationJson
@@ -46,8 +45,7 @@ def parse_chosen_time(text: str, now_ms: int) -> int:
     at_ms = None
     if match := _TIME.fullmatch(text):
         with suppress(ValueError):
-            moment = datetime.fromisoformat(match[1]).replace(tzinfo=UTC)
-            at_ms = int(moment.timestamp()) * 1000 + 999
+            at_ms = parse_rfc3339(f"{match[1]}Z") + 999
     if at_ms is None or at_ms < 0:
         raise UsageError(f"This is not a valid time. Enter one such as {format_entry(now_ms)}.")
     if at_ms > now_ms:

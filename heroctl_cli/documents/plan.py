@@ -9,10 +9,9 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import datetime
 from typing import Any, Final, Literal
 
-from heroctl_core.base.clock import to_unix_ms
+from heroctl_core.base.clock import parse_rfc3339, to_unix_ms
 from heroctl_core.base.json_text import diff_fields, is_same_json
 from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.base.row_display import diff_rows
@@ -178,7 +177,7 @@ def _decode_secret_value(text: Any) -> Any:
 def _normalize_timestamp(text: Any) -> Any:
     """Convert a timestamp to whole Unix seconds. Return any other value unchanged."""
     try:
-        return int(datetime.fromisoformat(text).timestamp())
+        return parse_rfc3339(text) // 1000
     except (TypeError, ValueError):
         return to_unix_ms(text) // 1000 if isinstance(text, int) else text
 

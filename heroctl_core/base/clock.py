@@ -1,11 +1,11 @@
-"""An injectable clock, which tests and the simulator replace, and time formatting helpers."""
+"""An injectable clock, which tests and the simulator replace, and the text forms of times."""
 
 from __future__ import annotations
 
 import re
 import sys
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Final, Protocol
 
 DAY_MS: Final = 86_400_000
@@ -13,14 +13,24 @@ DAY_MS: Final = 86_400_000
 CLOCK_SKEW_MS: Final = 3_600_000  # the tolerated difference between clocks
 MAX_TIME_MS: Final = 253_402_300_799_999  # the end of the year 9999, the limit of RFC 3339
 _MIN_TIME_MS: Final = -30_610_224_000_000  # the start of the first four-digit year
-_SECONDS_PER_UNIT: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
-_DURATION: Final = re.compile(r"([0-9]{1,6})([smhd])")
-_UNIX_SECONDS_RANGE: Final = range(
-    10**8, 10**11
-)  # As milliseconds, these would be dates from 1970 to 1973.
-# OpenSSL's messages for a certificate outside its validity period.
-EXPIRED: Final = "certificate has expired"
-NOT_YET_VALID: Final = "certificate is not yet valid"
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
+_SECONDS_PER_UNIT: Final = {
+    name: seconds
+    for names, seconds in (
+        ("s sec secs second seconds", 1),
+        ("m min mins minute minutes", 60),
+        ("h hr hrs hour hours", 3600),
+        ("d day days", 86_400),
+        ("w week weeks", 7 * 86_400),
+    )
+    for name in names.split()
+}
+_DURATION_TERM: Final = re.compile(r"([0-9]{1,9}) ?([a-z]+)")
+_DURATION: Final = re.compile(rf"(?:{_DURATION_TERM.pattern} ?)+")
+_CAPITAL_M: Final = re.compile(r"(?<![A-Za-z])M(?![A-Za-z])")  # Other tools read it as months.
+# As milliseconds, these would be dates from 1970 to 1973.
+_UNIX_SECONDS_RANGE: Final = range(10**8, 10**11)
 
 
 class Clock(Protocol):
@@ -76,10 +86,34 @@ def format_timestamp(time_ms: int) -> str:
     return rfc3339_ms(time_ms) if time_ms % 1000 else rfc3339(time_ms)
 
 
+def parse_rfc3339(text: str) -> int:
+    """Parse a time into Unix milliseconds, or raise ValueError, also if it has no time zone."""
+    moment = datetime.fromisoformat(text)
+    if moment.tzinfo is None:
+        raise ValueError("the time has no time zone")
+    return datetime_to_ms(moment)
+
+
+def parse_optional_time(text: str | None) -> int | None:
+    """Parse a time as `parse_rfc3339` does. None stays None."""
+    return None if text is None else parse_rfc3339(text)
+
+
+def datetime_to_ms(moment: datetime) -> int:
+    """Convert a time with a zone to Unix milliseconds. `timestamp()` can be off by one."""
+    return (moment - _EPOCH) // _MILLISECOND
+
+
 def parse_duration_s(text: str) -> int | None:
-    """Parse a duration such as 90s, 30m, 24h or 7d into seconds; return None if invalid."""
-    match = _DURATION.fullmatch(text)
-    return None if match is None else int(match[1]) * _SECONDS_PER_UNIT[match[2]]
+    """Parse a duration such as 90s, 1h30m or `10 minutes` into seconds; return None if invalid."""
+    words = " ".join(text.lower().split())
+    if not _DURATION.fullmatch(words) or _CAPITAL_M.search(text):
+        return None
+    terms = _DURATION_TERM.findall(words)
+    if any(unit not in _SECONDS_PER_UNIT for _, unit in terms):
+        return None
+    seconds = sum(int(count) * _SECONDS_PER_UNIT[unit] for count, unit in terms)
+    return seconds if seconds * 1000 <= MAX_TIME_MS else None
 
 
 def to_unix_ms(number: int) -> int:
@@ -93,27 +127,3 @@ def is_future_dated(time_ms: int, now_ms: int) -> bool:
     Such a timestamp came from a clock that was wrong, so it does not show when the event happened.
     """
     return time_ms > now_ms + CLOCK_SKEW_MS
-
-
-def is_certificate_date_error(verify_message: str) -> bool:
-    """Check whether an OpenSSL message reports an expired or not yet valid certificate.
-
-    A wrong system clock causes the same messages.
-    """
-    return strip_clock_advice(verify_message) in (EXPIRED, NOT_YET_VALID)
-
-
-def strip_clock_advice(verify_message: str) -> str:
-    """Remove the advice about the system clock that OpenSSL 3.6 appends to its messages.
-
-    `add_clock_hint` gives more specific advice.
-    """
-    return verify_message.removesuffix(" or the system clock is incorrect")
-
-
-def add_clock_hint(verify_message: str, hint: str) -> str:
-    """Prefix `hint` with advice to check the clock if a certificate's dates were rejected."""
-    if not is_certificate_date_error(verify_message):
-        return hint
-    now = rfc3339(SystemClock().time_ms())
-    return f"this machine's clock shows {now}: correct it if it is wrong; otherwise {hint}"

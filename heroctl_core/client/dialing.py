@@ -20,8 +20,8 @@ from ..base.addresses import (
     split_address,
     suggest_api_url,
 )
-from ..base.clock import EXPIRED, NOT_YET_VALID, add_clock_hint, strip_clock_advice
 from ..base.formatting import describe_error
+from ..crypto.pem import EXPIRED, NOT_YET_VALID, add_clock_hint, strip_clock_advice
 from ..errors import CommandRejected, ConfigError, HeroctlError, Unreachable, UsageError
 
 if TYPE_CHECKING:

@@ -10,6 +10,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
+from ..base.clock import parse_optional_time, parse_rfc3339
 from ..base.codec import NotCanonical, canonicalize
 from ..base.formatting import describe_type
 from ..base.quoting import quote
@@ -132,16 +133,6 @@ def parse_dataclass(kind: type[T], document: Document, **fields: object) -> T:
     return build_dataclass(kind, values | fields)
 
 
-def parse_time_ms(text: str | None) -> int | None:
-    """Parse an ISO 8601 time into Unix milliseconds. None stays None."""
-    if text is None:
-        return None
-    delta = (
-        datetime.fromisoformat(text) - _UNIX_EPOCH
-    )  # Float seconds could be off by a millisecond.
-    return (delta.days * 86_400 + delta.seconds) * 1000 + delta.microseconds // 1000
-
-
 def format_time_ms(time_ms: int) -> str:
     """Format Unix milliseconds as ISO 8601, or raise CommandRejected if out of range."""
     try:
@@ -164,7 +155,7 @@ def _convert_time_fields_to_ms(document: Document) -> dict[str, Any]:
     """Replace each `*_at` time string with a `*_ms` field in Unix milliseconds."""
     row = dict(document)
     for name, name_in_ms in _find_time_fields(tuple(row)):
-        row[name_in_ms] = parse_time_ms(row.pop(name))
+        row[name_in_ms] = parse_optional_time(row.pop(name))
     return row
 
 
@@ -189,10 +180,8 @@ def parse_change(event: Document) -> Change:
 def parse_series(document: Document) -> MetricSeries:
     """Convert an API document to a metric series, with any samples that it contains."""
     meta = document["meta"]
-    samples = tuple(
-        (parse_time_ms(time) or 0, value) for time, value in document.get("samples", ())
-    )
-    first_ms, last_ms = (parse_time_ms(meta[name]) or 0 for name in ("first", "last"))
+    samples = tuple((parse_rfc3339(time), value) for time, value in document.get("samples", ()))
+    first_ms, last_ms = (parse_optional_time(meta[name]) or 0 for name in ("first", "last"))
     labels = dict(document["labels"])
     return MetricSeries(
         document["series"],
@@ -224,7 +213,7 @@ _FIELD_CONVERTERS: Final[Mapping[type[Any], Callable[[Document], Document]]] = {
     Token: lambda row: {
         "policies": tuple(row["policies"]),
         "roles": tuple(row["roles"]),
-        "expires_ms": parse_time_ms(row["expires"]),
+        "expires_ms": parse_optional_time(row["expires"]),
     },
     HeldLock: lambda row: {"waiting": tuple(row["waiting"])},
     Task: _convert_task_fields,

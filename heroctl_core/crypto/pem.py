@@ -1,4 +1,4 @@
-"""Read the names in certificates, and explain why OpenSSL cannot load a certificate or key file."""
+"""Read the names in certificates, and explain why OpenSSL refuses a certificate or a key file."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
+
+from ..base.clock import SystemClock, rfc3339
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -25,6 +27,9 @@ DERIVED_CA_PREFIX: Final = "HeroCtl key "
 TRUSTED_KEYS_HEADER: Final = "X-Heroctl-Trusted-Keys"
 # Certificates are backdated by this much, so that a clock that is slightly behind accepts them.
 CERTIFICATE_SLACK_S: Final = 300
+# OpenSSL's messages for a certificate outside its validity period.
+EXPIRED: Final = "certificate has expired"
+NOT_YET_VALID: Final = "certificate is not yet valid"
 
 
 def find_derived_key_id(name: Any) -> str | None:
@@ -89,6 +94,30 @@ def diagnose_pem(data: bytes, expected_label: str) -> str | None:
 
 
 _OPENSSL_COMMANDS: Final = {CERTIFICATE: "x509", PRIVATE_KEY: "pkey"}
+
+
+def is_certificate_date_error(verify_message: str) -> bool:
+    """Check whether an OpenSSL message reports an expired or not yet valid certificate.
+
+    A wrong system clock causes the same messages.
+    """
+    return strip_clock_advice(verify_message) in (EXPIRED, NOT_YET_VALID)
+
+
+def strip_clock_advice(verify_message: str) -> str:
+    """Remove the advice about the system clock that OpenSSL 3.6 appends to its messages.
+
+    `add_clock_hint` gives more specific advice.
+    """
+    return verify_message.removesuffix(" or the system clock is incorrect")
+
+
+def add_clock_hint(verify_message: str, hint: str) -> str:
+    """Prefix `hint` with advice to check the clock if a certificate's dates were rejected."""
+    if not is_certificate_date_error(verify_message):
+        return hint
+    now = rfc3339(SystemClock().time_ms())
+    return f"this machine's clock shows {now}: correct it if it is wrong; otherwise {hint}"
 
 
 def certificate_uri(cluster: str, node: str | None = None) -> str:

@@ -7,11 +7,10 @@ field is ignored.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
-from ..base.clock import format_timestamp, parse_duration_s, rfc3339_ms, to_unix_ms
+from ..base.clock import format_timestamp, parse_duration_s, parse_rfc3339, rfc3339_ms, to_unix_ms
 from ..base.formatting import describe_type, did_you_mean
 from ..base.json_text import replace_non_json_values
 from ..base.redaction import HIDDEN, is_plain_word
@@ -175,16 +174,10 @@ def parse_time_ms(field_label: str, text: object) -> int:
     if isinstance(text, int) and not isinstance(text, bool):
         return to_unix_ms(text)
     try:
-        moment = datetime.fromisoformat(text)  # type: ignore[arg-type]
+        return parse_rfc3339(text)  # type: ignore[arg-type]
     except (TypeError, ValueError) as error:
-        raise invalid_input(
-            f"{field_label} is {text!r}; allowed: a time such as 2027-01-01T00:00:00Z"
-        ) from error
-    if moment.tzinfo is None:
-        raise invalid_input(f"{field_label} is {text!r} without a time zone; add Z for UTC")
-    # timestamp() returns float seconds, which can be off by one millisecond.
-    delta = moment - datetime(1970, 1, 1, tzinfo=UTC)
-    return (delta.days * 86_400 + delta.seconds) * 1000 + delta.microseconds // 1000
+        allowed = "a time such as 2027-01-01T00:00:00Z, with a time zone (add Z for UTC)"
+        raise invalid_input(f"{field_label} is {text!r}; allowed: {allowed}") from error
 
 
 def parse_expiry_ms(expires: object, now_ms: int) -> int:

@@ -8,10 +8,9 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Final
 
-from ..base.clock import format_timestamp
+from ..base.clock import format_timestamp, parse_rfc3339
 from ..base.schedule import Schedule, find_cron_error
 
 _INTERVAL: Final = re.compile(r"@every ([1-9][0-9]{0,8})s")
@@ -73,7 +72,7 @@ def parse_schedule(line: str, zone: str = "UTC") -> TaskSchedule:
         return IntervalSchedule(int(match[1]), zone)
     if match := _SINGLE_TIME.fullmatch(line):
         with suppress(ValueError):
-            return OneTimeSchedule(round(datetime.fromisoformat(match[1]).timestamp() * 1000), zone)
+            return OneTimeSchedule(parse_rfc3339(match[1]), zone)
     return Schedule(line, zone)
 
 

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from datetime import datetime
 from typing import TYPE_CHECKING
 
+from ...base.clock import parse_optional_time, parse_rfc3339
 from .backup_records import (
     LOCAL_PREFIX,
     CopyState,
@@ -139,11 +139,11 @@ def parse_backup_status(report: BackupStatusJson) -> BackupStatus:
         recovery_point_s=point["seconds"] if point else None,
         lag_s={name: destination["lacks_s"] for name, destination in lags.items()},
         snapshots=tuple(map(_parse_snapshot_status, report["snapshots"])),
-        last_run_ms=_parse_time_ms(run["started_at"]) if run else None,
+        last_run_ms=parse_rfc3339(run["started_at"]) if run else None,
         last_run_state=RunState(run["state"]) if run else None,
         last_run_error=run["error"] if run else None,
-        next_run_ms=_parse_time_ms(report["next_run"]) if report["next_run"] else None,
-        last_test_ms=_parse_time_ms(test["started_at"]) if test else None,
+        next_run_ms=parse_optional_time(report["next_run"]),
+        last_test_ms=parse_rfc3339(test["started_at"]) if test else None,
         last_test_verdict=Verdict(test["verdict"]) if test else None,
         last_test_error=test["error"] if test else None,
         damage={
@@ -158,7 +158,7 @@ def parse_backup_status(report: BackupStatusJson) -> BackupStatus:
 def parse_test_result(test: RestoreTestJson) -> RestoreTest:
     """Convert the document of a manual restore test, whose times have only whole seconds."""
     started_ms = int(test["name"])
-    ended_ms = max(started_ms, _parse_time_ms(test["ended_at"] or test["started_at"]))
+    ended_ms = max(started_ms, parse_rfc3339(test["ended_at"] or test["started_at"]))
     return parse_restore_test({**test, "started_ms": started_ms, "ended_ms": ended_ms})
 
 
@@ -177,13 +177,9 @@ def iter_status_warnings(report: BackupStatusJson) -> Iterator[str]:
 def _parse_snapshot_status(snapshot: RedundancyJson) -> SnapshotStatus:
     return SnapshotStatus(
         name=snapshot["name"],
-        created_ms=_parse_time_ms(snapshot["created_at"]),
+        created_ms=parse_rfc3339(snapshot["created_at"]),
         revision=snapshot["revision"],
         size_bytes=snapshot["size_bytes"],
         copies={name: CopyState(state) for name, state in snapshot["copies"].items()},
         shortfalls=tuple(snapshot["lacks"]),
     )
-
-
-def _parse_time_ms(text: str) -> int:
-    return int(datetime.fromisoformat(text).timestamp()) * 1000

@@ -8,13 +8,14 @@ import builtins
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
+from ...base.clock import parse_optional_time, parse_rfc3339
 from ...catalogue.audit import DEFAULT_LIMIT, AuditRecord
 from ...catalogue.reads import check_limit, check_type
 from ...catalogue.rotation import Progress
 from ...limits import AUDIT_ROWS
 from ...raft.interface import Member
 from ...values.alerts import Acknowledgement, Alert, Severity
-from ..documents import Document, parse_dataclass, parse_time_ms
+from ..documents import Document, parse_dataclass
 from ..wire import build_path
 from .resources import Consistency, RemoteService
 
@@ -71,7 +72,7 @@ class AuditLog(RemoteService):
             consistency=consistency,
         )
         return [
-            parse_dataclass(AuditRecord, item, time_ms=parse_time_ms(item["time"]))
+            parse_dataclass(AuditRecord, item, time_ms=parse_rfc3339(item["time"]))
             for item in page["items"][:limit]
         ]
 
@@ -130,8 +131,8 @@ def _parse_member(item: Document) -> Member:
 
 
 def _parse_alert(item: Document) -> Alert:
-    fields: dict[str, Any] = {"since_ms": parse_time_ms(item.get("since"))}
-    if seen := item.get("acknowledged"):
-        at_ms = parse_time_ms(seen["at"]) or 0
+    fields: dict[str, Any] = {"since_ms": parse_optional_time(item["since"])}
+    if seen := item["acknowledged"]:
+        at_ms = parse_rfc3339(seen["at"])
         fields["acknowledged"] = Acknowledgement(item["name"], item["subject"], seen["by"], at_ms)
     return parse_dataclass(Alert, item, severity=Severity(item["severity"]), **fields)

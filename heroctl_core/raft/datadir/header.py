@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import datetime
 from typing import Any, Final
 
+from ...base.clock import parse_rfc3339
 from ..interface import Generation, Lineage
 from ..members import membership
 from ..members.membership import EMPTY, Configuration
@@ -53,7 +53,7 @@ class Header:
     @property
     def created_ms(self) -> int:
         """The creation time of the generation, which is the same on every node."""
-        return int(datetime.fromisoformat(self.created_at).timestamp() * 1000)
+        return parse_rfc3339(self.created_at)
 
     @property
     def directory_name(self) -> str:

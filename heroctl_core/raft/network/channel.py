@@ -16,8 +16,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from ... import limits
-from ...base.clock import SystemClock, is_certificate_date_error, rfc3339
+from ...base.clock import SystemClock, rfc3339
 from ...base.portable import READABLE, WRITABLE, TcpInfo, get_tcp_info, reduce_tcp_latency
+from ...crypto.pem import is_certificate_date_error
 from ...crypto.stream import FrameCipher
 from .authentication import Certificate, Greeting, PeerHandshake
 from .credentials import parse_certificate_subject

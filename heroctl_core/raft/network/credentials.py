@@ -18,12 +18,19 @@ from typing import Any, Final, NamedTuple
 
 from ...base import secret_files
 from ...base.addresses import is_host
-from ...base.clock import EXPIRED, NOT_YET_VALID, Clock, add_clock_hint, rfc3339, strip_clock_advice
+from ...base.clock import Clock, rfc3339
 from ...base.portable import open_memory_file
 from ...base.secret_files import resolve_credential_path
 from ...crypto import pem
 from ...crypto.keys import BackupKey
-from ...crypto.pem import CERTIFICATE_SCHEME, CERTIFICATE_SLACK_S
+from ...crypto.pem import (
+    CERTIFICATE_SCHEME,
+    CERTIFICATE_SLACK_S,
+    EXPIRED,
+    NOT_YET_VALID,
+    add_clock_hint,
+    strip_clock_advice,
+)
 from ...crypto.renewal import (
     REMOVE_OLD_CA,
     Renewal,

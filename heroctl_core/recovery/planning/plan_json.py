@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime
 from pathlib import Path
 
-from ...base.clock import rfc3339
+from ...base.clock import parse_rfc3339, rfc3339
 from ...base.formatting import format_count, format_count_with_names, format_row_counts
 from ...catalogue.records.backup_records import Check
 from ...raft.datadir.checks import Receipt
@@ -88,7 +87,7 @@ def format_archive_origin(origin: MadeOfJson | None, *, brief: bool = False) -> 
     state = f"revision {origin['revision']} at {origin['time']}"
     if not brief:
         state += f", generation {origin['generation']}"
-    if abs(_to_epoch_minutes(origin["real_time"]) - _to_epoch_minutes(origin["time"])) > 1:
+    if abs(parse_rfc3339(origin["real_time"]) - parse_rfc3339(origin["time"])) > 60_000:
         state += f"; the real time was {origin['real_time']}"
     gaps = "no gaps"
     if origin["behind_hole"]:
@@ -101,10 +100,6 @@ def format_archive_origin(origin: MadeOfJson | None, *, brief: bool = False) -> 
         "made of": f"snapshot of {origin['snapshot_time']} + {changes}, {gaps}",
         "metrics": f"until {origin['snapshot_time']}",
     }
-
-
-def _to_epoch_minutes(time: str) -> float:
-    return datetime.fromisoformat(time).timestamp() / 60
 
 
 def _serialize_loss(loss: Loss) -> LossJson:

@@ -10,32 +10,17 @@ import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import Final
 
-from ...base.clock import rfc3339
+from ...base.clock import datetime_to_ms, parse_duration_s, rfc3339
 from ...base.formatting import shell_quote
 from ...errors import CommandRejected, UsageError
 
 _SECOND_MS: Final = 1000
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_UNIT_S: Final = {
-    name: seconds
-    for names, seconds in (
-        ("s sec secs second seconds", 1),
-        ("m min mins minute minutes", 60),
-        ("h hr hrs hour hours", 3600),
-        ("d day days", 86_400),
-        ("w week weeks", 7 * 86_400),
-    )
-    for name in names.split()
-}
-_TERM: Final = re.compile(r"([0-9]{1,9}) ?([a-z]+)")
-_CAPITAL_M: Final = re.compile(r"(?<![A-Za-z])M(?![A-Za-z])")  # Other tools read it as months.
 _FRACTION: Final = re.compile(r"[.,][0-9]")
-_RELATIVE: Final = re.compile(rf"(?:{_TERM.pattern} ?)+ ago")
 
 
 def is_relative_time(text: str) -> bool:
     """Return whether the text has the form of a relative time, such as "10 minutes ago"."""
-    return _RELATIVE.fullmatch(" ".join(text.lower().split())) is not None
+    return text.lower().split()[-1:] == ["ago"]
 
 
 def parse_target_time(text: str, now_ms: int, zone: tzinfo | None = None) -> int:
@@ -56,7 +41,7 @@ def parse_target_time(text: str, now_ms: int, zone: tzinfo | None = None) -> int
         moment = datetime.fromisoformat(text)
         if moment.tzinfo is None:
             moment = _attach_time_zone(moment, zone)
-        time_ms = (moment.astimezone(UTC) - _EPOCH) // timedelta(milliseconds=1)
+        time_ms = datetime_to_ms(moment.astimezone(UTC))
     except (ValueError, OverflowError) as error:
         raise _build_invalid_time_error(text) from error
     return time_ms if _FRACTION.search(text) else time_ms + _SECOND_MS - 1
@@ -73,13 +58,10 @@ def check_not_in_future(at_ms: int | None, now_ms: int) -> None:
 
 
 def _parse_relative_time(text: str, now_ms: int) -> int:
-    terms = _TERM.findall(" ".join(text.lower().split()))
-    if _CAPITAL_M.search(text) or any(unit not in _UNIT_S for _, unit in terms):
+    age_s = parse_duration_s(text.rstrip()[: -len("ago")])
+    if age_s is None or age_s * _SECOND_MS >= now_ms:
         raise _build_invalid_time_error(text)
-    time_ms = now_ms - sum(int(count) * _UNIT_S[unit] for count, unit in terms) * _SECOND_MS
-    if time_ms <= 0:
-        raise _build_invalid_time_error(text)
-    return time_ms
+    return now_ms - age_s * _SECOND_MS
 
 
 def _attach_time_zone(moment: datetime, zone: tzinfo | None) -> datetime:

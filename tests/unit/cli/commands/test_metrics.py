@@ -59,7 +59,8 @@ def test_metrics_are_aggregated_by_step_and_graphed(
     assert re.search(r" 1 +9 +3$", cli(*spikes).out.strip())
     [result] = json.loads(cli(*spikes, "-o", "json").out)["items"]
     assert [result["meta"][name] for name in ("min", "max", "value")] == [1, 9, 3]
-    assert cli("metrics", "get", "load", "--step", "1w").code == 2
+    assert cli("metrics", "get", "load", "--step", "1y").code == 2
+    assert cli("metrics", "get", "load", "--since", "1h30m").code == 0
 
 
 def test_graph_has_min_and_max(cli: Callable[..., Any], served: ServedNode) -> None:
