@@ -31,6 +31,7 @@ from .state.extensions import (
     Reply,
     UnreadableCommand,
 )
+from .state.old_logs import build_old_converter
 from .state.table_view import TableView
 from .typed_table import AsyncTypedTable as AsyncTypedTable
 from .typed_table import C, R, T
@@ -66,8 +67,7 @@ def _build_converters(command: Any, row: Any, result: Any, rules: CallRules) -> 
             build_converter(row, on_unknown="skip"),
             build_converter(result, on_unknown="skip"),
         )
-    build = partial(build_converter, is_init_only=rules is CallRules.RELEASE_0_6, is_legacy=True)
-    return _Converters(build(command), build(row), build(result))
+    return _Converters(*(build_old_converter(each, rules) for each in (command, row, result)))
 
 
 class _Codec(NamedTuple):
@@ -84,8 +84,8 @@ def _build_codec(
     if serialize is not pack_in_order:
         return _Codec(serialize, deserialize, serialize)
     if rules is not CallRules.CURRENT:
-        return _Codec(pack_canonical, unpack, pack_canonical)  # Those releases sorted every dict.
-    # A node of release 0.12.0 would refuse a command in which it sees this key.
+        return _Codec(pack_canonical, unpack, pack_canonical)  # Old calls sort every dict.
+    # A node of the previous release would refuse a command in which it sees this key.
     return _Codec(
         lambda plain: pack_hiding_key(plain, UNSET_KEY),
         lambda data: unpack_revealing_key(data, UNSET_KEY),
@@ -367,7 +367,7 @@ def _check_command_settles(converter: Converter, command: object, plain: object)
 class _DecodedRows(Mapping[str, R]):
     """The rows that `apply` receives. Each is decoded once, so it can be changed in place.
 
-    By the rules of release 0.6.0, each access decodes a new value.
+    By the oldest rules, each access decodes a new value.
     """
 
     def __init__(
@@ -402,7 +402,7 @@ class _DecodedRows(Mapping[str, R]):
                 raise
             cause = f"{type(error).__name__}: {error}"
             raise ValueError(f"row {key} cannot be decoded: {cause}") from error
-        if self._rules is not CallRules.RELEASE_0_6:
+        if self._rules is not CallRules.OLDEST:
             self._values[key] = value, self._describe(value) if dumped is None else repr(dumped)
         return cast("R", value)
 

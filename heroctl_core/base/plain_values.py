@@ -111,8 +111,8 @@ def build_converter(
     """Build the converter for `annotation`, or raise TypeError if it is not supported.
 
     With `is_init_only`, the fields of a dataclass that have `init=False` are dropped. With
-    `is_basic`, only the types that release 0.8.0 can load are supported. With `is_legacy`, values
-    are converted exactly as up to release 0.12.0.
+    `is_basic`, sets, timedeltas, tuples of fixed length and keys other than str are not supported.
+    With `is_legacy`, values are converted as for the calls in old logs (state/old_logs.py).
     """
     build = partial(
         build_converter,
@@ -230,9 +230,9 @@ def _build_keyed_converter(
 ) -> Converter:
     """Build the converter for a dict whose keys must become text, as JSON requires.
 
-    Up to release 0.12.0, integer keys were stored in the order of their text, and sorted when they
-    were loaded. A dict that really has that order, such as 10 before 2, is told apart from those by
-    a leading zero in its last key, which every release can read.
+    Old rows have their integer keys in the order of their text, and these are sorted when they are
+    loaded. A dict that really has that order, such as 10 before 2, is told apart from those by a
+    leading zero in its last key, which the previous release can read too.
     """
     is_numeric = key_type is int and not is_legacy
 
@@ -288,8 +288,7 @@ def _build_dataclass_converter(
 ) -> Converter:
     """Build the converter for a dataclass.
 
-    A field with `init=False` is stored only if loading would not give it its value anyway. Release
-    0.6.0 can therefore still load a value whose other fields determine it.
+    A field with `init=False` is stored only if loading would not give it its value anyway.
     """
     hints = get_type_hints(kind)
     parts = {item.name: build(hints[item.name]) for item in fields(kind) if item.init}
@@ -324,7 +323,7 @@ def _build_dataclass_converter(
             each = getattr(value, name, MISSING)
             is_generated = item.default_factory is not MISSING and bool(each)  # It may not repeat.
             if each is not MISSING and (is_generated or each != getattr(loaded, name, MISSING)):
-                # A cache, such as a set, was never stored, and release 0.8.0 could not load it.
+                # A cache, such as a set, is not stored.
                 build_field = build if item.compare else partial(build, is_basic=True)
                 try:
                     plain[name] = build_field(hints[name]).dump(each)

@@ -5,8 +5,7 @@ the extension is registered. A call runs on the node that receives it, and the R
 effects (effects.py), so user code can neither stop a node nor change history.
 
 CallExtension carries the payload instead, and the leader replaces it with effects (exact_calls.py).
-Where it is in an old log or that of a mixed cluster, every node runs it. An exception then stops
-the node, because it may have occurred on this machine only.
+Only where it is in an old log does every node run it (old_logs.py).
 
 The version that wrote the rows is stored with the table, not in a row, so that different releases
 have the same fingerprints.
@@ -26,8 +25,7 @@ from .table_view import TableView
 
 PREFIX: Final = "ext-"
 # Built-in tables beyond the standard sections of an archive. They are named like extension tables
-# so that older nodes and all readers of the format preserve their rows, but ordinary commands write
-# them.
+# so that all readers of the format preserve their rows, but ordinary commands write them.
 BUILTIN_SECTIONS: Final = tuple(EXTRA_SECTIONS)
 TASKS: Final = KINDS["task"].table
 # This table holds no user data, only the sealed row of state/shared_config.py.
@@ -105,14 +103,14 @@ Apply = Callable[[TableView, bytes, CallStamp], Changes | Reply[bytes, bytes | N
 
 
 class CallRules(Enum):
-    """The release whose changes a call must reproduce exactly.
+    """The rules by which a typed extension converts the values of a call.
 
-    A call that every member runs, now or when it replays its log, must change the same bytes on all
-    of them. It therefore keeps the rules of the release that the log entry was written for.
+    A call in an old log must change the same bytes on every node that replays it, so it keeps the
+    rules for which it was written. See old_logs.py.
     """
 
-    RELEASE_0_6 = auto()  # Changes in place, and fields with `init=False`, are lost.
-    RELEASE_0_7 = auto()  # Unknown fields are not kept.
+    OLDEST = auto()  # Changes in place, and fields with `init=False`, are lost.
+    OLD = auto()  # Unknown fields are not kept.
     CURRENT = auto()  # Only one node runs the call.
 
 
@@ -221,15 +219,15 @@ class Extension:
         return self.apply
 
 
-def run_extension(
-    extension: Extension, rows: TableView, payload: bytes, stamp: CallStamp, rules: CallRules
+def run_apply(
+    apply: Apply, rows: TableView, payload: bytes, stamp: CallStamp
 ) -> tuple[dict[str, bytes | None] | Refusal, Reply[Any, Any] | None]:
     """Call an extension's `apply` function, and return its changes or Refusal, and any Reply.
 
     Exceptions from `apply` propagate. Any other return value, such as the None from a forgotten
     `return`, raises TypeError or ValueError.
     """
-    returned = extension._get_apply(rules)(rows, payload, stamp)
+    returned = apply(rows, payload, stamp)
     if isinstance(returned, Reply):
         return dict(returned.changes), returned
     return returned if isinstance(returned, Refusal) else dict(returned), None

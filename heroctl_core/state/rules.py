@@ -34,7 +34,8 @@ from .audit import apply_audit_only
 from .command_kinds import FIELD_COUNTS
 from .commands import EXPECT
 from .compatibility import is_command_kind_in_version, is_expectation_table_in_version
-from .extension_rules import call_extension, commit_effects, restore_row
+from .extension_rules import commit_effects, restore_row
+from .old_logs import call_extension
 from .rows import (
     BACKUPS,
     RuleViolation,

@@ -17,7 +17,7 @@ from pydantic import BaseModel, ConfigDict, Field, create_model
 from pydantic.alias_generators import to_camel
 
 from heroctl_core import CallStamp, Reply, TypedExtension
-from heroctl_core.state.extensions import CallRules, run_extension
+from heroctl_core.state.extensions import run_apply
 from heroctl_core.state.tables import Table
 
 
@@ -167,7 +167,7 @@ def test_values_arrive_as_they_were_sent(data: st.DataObject, kind: Kind, codec:
     table = Table("ext-t")
     for _ in range(2):
         arguments = (table.view(), extension.encode_command(sent), CallStamp(1, 1, 1))
-        changes, reply = run_extension(extension, *arguments, CallRules.CURRENT)
+        changes, reply = run_apply(extension.apply, *arguments)
         table.put("row", changes["row"])
 
     command, read_by_apply = received[-1]

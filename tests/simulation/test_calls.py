@@ -20,7 +20,6 @@ VIOLATIONS = {
 }
 EXPECTED_EVENTS = Counter(
     {f"calls {end}": 20 for end in ("applied", "refused", "unknown", "not applied")}
-    | {"calls run on every node": 20, "calls withheld from followers": 1}
     | {"revision calls committed": 20, "large calls committed": 20}
     | {
         f"{kind} {end}": 20

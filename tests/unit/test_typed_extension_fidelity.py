@@ -30,7 +30,7 @@ from pydantic import (
 
 from heroctl_core import CallStamp, HeroctlError, Invalid, Reply, TypedExtension
 from heroctl_core.base.codec import NotCanonical, pack, pack_canonical, pack_in_order, unpack
-from heroctl_core.state.extensions import CallRules, run_extension
+from heroctl_core.state.extensions import CallRules, run_apply
 from heroctl_core.state.tables import Table
 from tests.harness.in_memory.replicas import Replicas
 
@@ -50,7 +50,9 @@ def deliver(kind: Any, payload: bytes, rules: CallRules = CallRules.CURRENT) -> 
         return {"row": command}
 
     extension = TypedExtension("t", store, command_type=kind, row_type=kind)
-    changes, _ = run_extension(extension, Table("ext-t").view(), payload, CallStamp(1, 1, 1), rules)
+    changes, _ = run_apply(
+        extension._get_apply(rules), Table("ext-t").view(), payload, CallStamp(1, 1, 1)
+    )
     return received[0], changes["row"]
 
 
@@ -183,14 +185,14 @@ def test_integer_keys_keep_their_order_and_older_releases_can_read_them(keys: li
     sent = {key: key for key in keys}
     received, row = deliver(dict[int, int], encode(sent, dict[int, int]))
     assert list(received) == [int(key) for key in unpack(row)] == keys
-    assert deliver(dict[int, int], row, CallRules.RELEASE_0_7)[0] == sent
+    assert deliver(dict[int, int], row, CallRules.OLD)[0] == sent
 
 
 def test_integer_keys_that_an_older_release_stored_are_sorted_as_numbers() -> None:
     assert list(deliver(dict[int, int], pack_canonical({"2": 0, "10": 0}))[0]) == [2, 10]
 
 
-@pytest.mark.parametrize("rules", [CallRules.RELEASE_0_6, CallRules.RELEASE_0_7])
+@pytest.mark.parametrize("rules", [CallRules.OLDEST, CallRules.OLD])
 def test_call_that_every_member_runs_sorts_dicts_as_its_release_did(rules: CallRules) -> None:
     kind = dict[str, dict[int, int]]
     received, row = deliver(kind, encode({"z": {3: 0, 10: 0, 2: 0}, "a": {}}, kind), rules)
@@ -342,8 +344,8 @@ def test_value_that_changes_at_each_load_is_refused(value: Any) -> None:
     extension = TypedExtension("t", lambda *_: {"row": value}, row_type=type(value))
     arguments = Table("ext-t").view(), pack(None), CallStamp(1, 1, 1)
     with pytest.raises(ValueError, match=r"row row cannot be read back: .* each time it is loaded"):
-        run_extension(extension, *arguments, CallRules.CURRENT)
-    assert run_extension(extension, *arguments, CallRules.RELEASE_0_7)[0]  # It may be in a log.
+        run_apply(extension.apply, *arguments)
+    assert run_apply(extension._get_apply(CallRules.OLD), *arguments)[0]  # It may be in a log.
 
 
 class Contact(BaseModel):

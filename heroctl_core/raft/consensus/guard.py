@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ... import limits
+from ...state.old_logs import LARGEST_ENTRY_BYTES
 from ..log.entries import CHECK, MEMBERSHIP, NO_OP, REGULAR, Entry, get_kind, get_payload
 from ..members import membership
 
@@ -102,8 +103,7 @@ def find_format_error(message: AppendEntries) -> str | None:
             return f"entry {index} has term {term} outside {previous}..{message.term}"
         if not data or (kind := get_kind(data)) not in (REGULAR, NO_OP, MEMBERSHIP, CHECK):
             return f"entry {index} is of an unknown kind"
-        # Release 0.5.0 filled ENTRY_BYTES with one command and added the overhead on top.
-        if len(data) > limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES:
+        if len(data) > LARGEST_ENTRY_BYTES:
             return f"entry {index} has {len(data)} bytes, the limit is {limits.ENTRY_BYTES}"
         if kind == MEMBERSHIP and not membership.is_configuration(get_payload(data)):
             return f"entry {index} is not a valid configuration"

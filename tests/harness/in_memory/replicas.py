@@ -41,4 +41,4 @@ class Replicas:
     def close(self) -> None:
         for node in self.nodes:
             node.calls.close()
-            node._watches.close(None)
+            node.watches.close(None)

@@ -2,8 +2,7 @@
 
 `apply` raises, uses random numbers and the clock, and changes with each restart. Some members lack
 the extension. Each call reports what it saw, and that must equal the rows at its place in the log.
-The leader's runs of large and revision-reading calls take time, and some hang. In a mixed cluster,
-large calls are deterministic, because every node runs them.
+The leader's runs of large and revision-reading calls take time, and some hang.
 
 Some calls are part of a transaction, which may fail before or after them, and callers also restore
 rows. Some clusters begin with the previous release, and are upgraded during the run. All nodes must
@@ -94,8 +93,6 @@ def _run_action(
 ) -> Any:
     action, key, *_ = payload.decode().split()
     seen = observe(rows, payload)
-    if action == "fixed":
-        return dict.fromkeys(LARGE_KEYS, payload.ljust(LARGE_ROW_BYTES))
     if action == "time":
         return Reply({}, b"%b %d" % (seen.encode(), stamp.time_ms))
     if (action == "take" and seen == "None") or rng.random() < 0.05:
@@ -164,7 +161,7 @@ class CallMachine(WatchedMachine):
         self.world.stats["parts applied"] += command[1] == StageChanges.kind
         if STAGED_CHANGES in self._rows.tables and command[2] not in STAGED_EFFECTS_VERSIONS:
             self.world.stats["parts discarded"] += 1
-        if call is not None and command[1] == CallExtension.kind and call.action != "fixed":
+        if call is not None and command[1] == CallExtension.kind:
             self.world.violation = "a payload entered the log"
         if call is None or call.outcome is not None:
             return super().apply(command, stamp)
@@ -220,7 +217,7 @@ class CallMachine(WatchedMachine):
         large = {self.get(TABLE, key) for key in LARGE_KEYS}
         if len(large) > 1 or (call.action == "large" and (row or large == rows_before)):
             self.world.violation = "a large call was applied in part"
-        if call.action not in ("large", "fixed") and large != rows_before:
+        if call.action != "large" and large != rows_before:
             self.world.violation = "a call committed the parts of another"
 
     def _check_conditions(self, body: list[Any]) -> Rejected | None:
@@ -246,9 +243,8 @@ def _is_rejected_by_setting(outcome: Outcome) -> bool:
 class _Replicator:
     """The part of `Replicator` that calls need, for a node without threads."""
 
-    def __init__(self, node: RaftNode, *, hides_schemas: bool) -> None:
+    def __init__(self, node: RaftNode) -> None:
         self._node = node
-        self._hides_schemas = hides_schemas
         self.propose = node.propose
         self.time_ms = node.time_ms
 
@@ -268,8 +264,6 @@ class _Replicator:
     def status(self) -> RaftStatus:
         node = self._node
         status = StatusSample.without_node(node.clock).value
-        if self._hides_schemas:  # The leader must then be the one that notices older members.
-            return status
         members = node.configuration.members
         schemas = tuple((spec.name, node.get_schema(m)) for m, spec in members.items())
         return replace(status, members=node.list_members(), _schemas=schemas)
@@ -285,7 +279,6 @@ class CallWorld(World):
     """A simulated cluster whose clients also call an extension."""
 
     without: str | None = None
-    is_mixed: bool = False
     upgrade_s: float = 0.0  # Until then, the members announce the previous release.
     audit_heads: dict[tuple[int, int], bytes] = field(default_factory=dict)  # By log position.
     calls: dict[bytes, Call] = field(default_factory=dict)
@@ -301,8 +294,6 @@ class CallWorld(World):
     @property
     def schema(self) -> int:
         """The command schema that all members support."""
-        if self.is_mixed:
-            return CommitEffects.since_schema
         return SCHEMA if self.now_s >= self.upgrade_s else PREVIOUS_RELEASE_SCHEMA
 
     def boot(self, host: Host) -> None:
@@ -318,7 +309,7 @@ class CallWorld(World):
             host.node.leader_calls.start_worker = self._start_worker
             if self.without == "call-wait":
                 vars(host.node.leader_calls)["_has_applied_log"] = lambda: True
-            raft: Any = _Replicator(host.node, hides_schemas=self.is_mixed)
+            raft: Any = _Replicator(host.node)
             writer = CommandWriter(raft, self.rng.randbytes)
             reader = StateReader(raft, 5.0)
             self._queues[host.node] = _SteppedQueue(
@@ -364,8 +355,6 @@ class CallWorld(World):
                 self._start_calls(node)
             if not self.faults_stopped and self.rng.random() < 0.003:
                 self._start_restore(node)
-            if node.replication.withheld_index:
-                self.stats["calls withheld from followers"] = 1
             if not running[node].clock.busy:
                 queue.advance()
         if self.violation is not None:
@@ -381,10 +370,7 @@ class CallWorld(World):
     def _start_calls(self, node: RaftNode) -> None:
         call = None
         for action in self.rng.choices([*ACTIONS], [*ACTIONS.values()], k=self.rng.randint(1, 3)):
-            name = action
-            if self.is_mixed and action in ("large", "revision"):
-                name = self.rng.choice(["fixed", "fixed", "fixed", "revision"])
-            payload = f"{name} {self.rng.randrange(KEYS)}".encode()
+            payload = f"{action} {self.rng.randrange(KEYS)}".encode()
             if self.rng.random() < (0.25 if self.schema == SCHEMA else 0.05):
                 call = self._build_transaction(node, payload + b" part", call)
             else:
@@ -471,9 +457,6 @@ class CallWorld(World):
         is_waiting = before and before.node in self._queues and not before.future.done()
         if before and is_waiting and before.outcome is None and before.attempts == 1:
             self.violation = "a call overtook its caller's previous call"
-        if call.action == "fixed":
-            self.stats["calls run on every node"] += 1
-            return
         if isinstance(outcome, Applied):
             result = machine.get(TABLE, RESULT_KEY) if call.is_part else outcome.result
             reported, _, time_ms = (result or b"").decode().partition(" ")
@@ -509,6 +492,4 @@ def build_world(seed: int, voters: int, without: str | None) -> CallWorld:
     """Return the world of one seed, optionally without one of CALLS_WITHOUT."""
     parts = NodeComponents(machine=CallMachine)
     upgrade_s = random.Random(seed).uniform(2, 12) if seed % 4 == 0 else 0.0
-    return CallWorld(
-        seed, voters, parts=parts, without=without, is_mixed=seed % 3 == 2, upgrade_s=upgrade_s
-    )
+    return CallWorld(seed, voters, parts=parts, without=without, upgrade_s=upgrade_s)

@@ -29,7 +29,7 @@ def encode_large_call(keys: str) -> list[bytes]:
     call = CallExtension("t", 1, b"")
     leader.register([Extension("t", lambda *_: dict.fromkeys(keys, bytes(limits.ROW_BYTES)))])
     proposed = replace_command(encode_command(call, 1), call)
-    batch = capture_batch(leader, [proposed], NOW_MS, can_stage=True)
+    batch = capture_batch(leader, [proposed], NOW_MS)
     assert batch is not None
     return next(run_batch(batch)).commands
 

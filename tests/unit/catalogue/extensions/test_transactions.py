@@ -77,7 +77,7 @@ def node(nodes: list[Node]) -> Node:
 
 
 def test_call_and_secret_share_one_revision_and_one_audit_record(node: Node) -> None:
-    watch = node.cp._watches.open("")
+    watch = node.cp.watches.open("")
     written = node.cp.transaction(node.build(b"add"))
     changes = [(change.kind, change.revision) for change in take_changes(watch, 2)]
     assert changes == [("ext-t", written.revision), ("secret", written.revision)]
