@@ -287,6 +287,8 @@ def _decide_join_or_bootstrap(situation: RuleInputs) -> GenerationStep:
         return WAIT  # If those nodes lose their disks too, only empty nodes restore the backups.
     if hosts := _list_joinable_hosts(situation):
         newest = max(hosts, key=lambda h: len(h.lineage))
+        if newest.is_too_old:
+            return WAIT  # It could not add this node.
         # If the generations have forked, join neither and let an operator decide (rule 7).
         if all(extends_lineage(newest.lineage, h.lineage) for h in hosts):
             return GenerationStep(StepKind.ADOPT, newest)

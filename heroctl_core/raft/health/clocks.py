@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from ..consensus.node import RaftNode
 
 REPORT_INTERVAL_S: Final = 10.0
-_CLOCK_FRAME_PROTOCOL: Final = 4
 
 
 class TimeSample(NamedTuple):
@@ -139,7 +138,6 @@ class Clocks:
         self.state = StateTime()
         # Each member's wall clock minus the local monotonic clock.
         self._offsets_ms: Mapping[str, int] = {}
-        self._protocols: dict[str, int] = {}  # Protocol version by member id.
         self._next_report_s = 0.0
 
     def get_state_time_ms(self) -> int:
@@ -178,10 +176,6 @@ class Clocks:
         """Create the clock that timestamps log entries while this node is the leader."""
         return EntryClock.from_last_known(self.state.last_current_sample)
 
-    def record_protocol(self, member_id: str, protocol: int) -> None:
-        """Record the protocol version that a member speaks."""
-        self._protocols[member_id] = protocol
-
     def record_member_time(self, member_id: str, time_ms: int) -> None:
         """Record the wall-clock time that a member reported."""
         ahead_ms = time_ms - int(self._node.clock.monotonic_s() * 1000)
@@ -189,8 +183,7 @@ class Clocks:
 
     def send_local_time(self, member_id: str) -> None:
         """Send this node's wall-clock time to a member."""
-        if self._protocols.get(member_id, _CLOCK_FRAME_PROTOCOL) >= _CLOCK_FRAME_PROTOCOL:
-            self._node.send(member_id, [frame_types.CLOCK, self._node.clock.time_ms()])
+        self._node.send(member_id, [frame_types.CLOCK, self._node.clock.time_ms()])
 
     def run_periodic_work(self, now: float) -> None:
         """Refresh the state time sample and send the periodic clock reports."""

@@ -248,12 +248,9 @@ class PeerHandshake:
         """
         return self._compute_session_hmac(self._key, "dialer" if self._dialed else "acceptor", body)
 
-    def derive_frame_key(self, remote: Hello) -> bytes | None:
-        """Return the key that encrypts this connection's frames after the handshake.
-
-        Returns None if TLS is in use, or if either node's release does not encrypt frames.
-        """
-        if self._certificate is not None or not (remote.seals and self._get_local_hello().seals):
+    def derive_frame_key(self) -> bytes | None:
+        """Return the key that encrypts the frames after the handshake, or None with TLS."""
+        if self._certificate is not None:
             return None
         keys = (self._key, self._remote_key) if self._dialed else (self._remote_key, self._key)
         dialer_key, acceptor_key = keys
@@ -355,7 +352,7 @@ def find_exposed_key_reason(removed: Mapping[str, int], key_id: str) -> str:
     """Return why certificates derived from this key cannot be trusted, or "" if they can.
 
     A revoked machine still has the secrets key of that time, and could derive a certificate with
-    any name from it. Releases up to 0.5.0 did not record that key, so it may be the current one.
+    any name from it. An old revocation does not record that key, so it may be the current one.
     """
     keys = {name: at_s for name, at_s in removed.items() if name.startswith(KEY_PREFIX)}
     revocations = [

@@ -177,7 +177,7 @@ class PeerChannel:
         self.member_id = remote.member_id
         self.boot_nonce = remote.boot_nonce
         self.tag = compute_frame_tag(remote.cluster_id, remote.lineage)
-        if (key := self.handshake.derive_frame_key(remote)) is not None:
+        if (key := self.handshake.derive_frame_key()) is not None:
             self._cipher = FrameCipher(key, dialed=self.address is not None)
 
     def close(self) -> None:

@@ -49,8 +49,6 @@ class TransportDispatcher:
         judgement = self._runtime.generations.handle_hello(address, remote, judgement, now)
         if judgement.relation is Relation.PEER and address is None:
             reachability.on_incoming_opened(remote.member_id)
-        if judgement.relation is Relation.PEER and self._runtime.node is not None:
-            self._runtime.node.clocks.record_protocol(remote.member_id, remote.protocol)
         if judgement.relation not in (Relation.PEER, Relation.SUSPENDED_PEER, Relation.REFUSED):
             self._runtime.schedule_generation_check()
         return judgement

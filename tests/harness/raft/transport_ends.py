@@ -12,12 +12,14 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any
 
 import pytest
 
 from heroctl_core.base import codec
 from heroctl_core.base.clock import Clock, SystemClock
+from heroctl_core.crypto.stream import FrameCipher
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
@@ -193,11 +195,8 @@ class Raw:
         self.socket.sendall(data)
 
     def say_hello(self, local_hello: Hello | Said, key: bytes = TRUST.key) -> None:
-        """Perform the handshake with frame encryption turned off."""
-        local_hello = (
-            replace(local_hello, seals=False) if isinstance(local_hello, Hello) else local_hello
-        )
-        introduction = PeerHandshake(
+        """Perform the handshake."""
+        introduction = self._handshake = PeerHandshake(
             lambda: local_hello,  # type: ignore[arg-type, return-value]
             key,
             dialed=self.dialed,
@@ -211,6 +210,18 @@ class Raw:
             if len(self.frames()) >= count:
                 for reply in introduction.handle_frame(self.frames()[count - 1]).replies:
                     self.send(framed(reply))
+
+    @cached_property
+    def _cipher(self) -> FrameCipher:
+        key = self._handshake.derive_frame_key()
+        assert key is not None
+        return FrameCipher(key, dialed=self.dialed)
+
+    def seal(self, frame: bytes) -> bytes:
+        """Return the result of `framed` as it must be sent after the handshake, in this order."""
+        tag = frame[4:12]
+        body = self._cipher.seal(frame[12:], tag)
+        return struct.pack(">I8s", len(body), tag) + body
 
     def frames(self) -> list[Any]:
         """Return the complete frames received so far."""

@@ -140,7 +140,7 @@ BACKUPS_WITHOUT: Final[dict[str, tuple[object, str, object]]] = {
     "backup-repair-snapshot": (repair_rules, "may_take_snapshot", _return(False)),
     "backup-repair-hourly": (repair_rules, "may_take_snapshot", _return(True)),
     # A copy counts only while a check confirms it. Each of these restores a rule of release 0.10.0.
-    "backup-failed-checks": (repair_rules, "may_mark_copies", _return(False)),
+    "backup-failed-checks": (location_check, "plan_marks", _return({})),
     "backup-frequent-checks": (repair_service, "CHECK_INTERVAL_S", 3600),
     "backup-local-checks": (SelfRepair, "_has_recorded_copy", _return(False)),
     "backup-read-checks": (location_check, "check_snapshot_is_readable", _return(None)),

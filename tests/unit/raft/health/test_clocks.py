@@ -7,7 +7,6 @@ from dataclasses import dataclass
 import pytest
 
 from heroctl_core.raft.health.clocks import estimate_real_time_ms
-from heroctl_core.raft.network.handshake import PROTOCOL
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.raft_bench import RaftBench, members
 
@@ -86,18 +85,3 @@ def test_corrected_clock_is_reported_without_a_restart() -> None:
     assert [m.clock_ahead_s for m in bench.nodes["a"].list_members()][2] == pytest.approx(0, abs=1)
     bench.stop("c")
     assert bench.nodes["a"].list_members()[2].clock_ahead_s is None
-
-
-def test_clock_frame_is_not_sent_to_an_older_node() -> None:
-    """It does not know the frame and would disconnect."""
-    bench = RaftBench()
-    bench.start_cluster()
-    bench.nodes["a"].clocks.record_protocol("b", PROTOCOL - 1)
-    bench.run(9)
-    bench.sent.clear()
-    reported = set()
-    for _ in range(200):
-        bench.clock.advance(0.01)
-        bench.run_iteration("a")
-        reported |= {sent.target for sent in bench.sent if sent.frame[0] == "clock"}
-    assert reported == {"c"}

@@ -95,10 +95,10 @@ def test_snapshot_chunks_are_not_sent_again_while_they_arrive(bench: RaftBench) 
 
 def test_transport_reports_only_bytes_that_complete_no_frame(make: Make) -> None:
     end = make(hello("a"))
-    frame = framed(["ping"], TAG)
     with closing(Raw(end)) as peer:
         peer.say_hello(hello("b"))
         run([end], lambda: end.relations)
+        frame = peer.seal(framed(["ping"], TAG))
         peer.send(frame[:-1])
         run([end], lambda: end.partial_frames)
         peer.send(frame[-1:])

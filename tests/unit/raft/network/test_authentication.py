@@ -215,7 +215,7 @@ def test_frame_key_is_per_connection_and_differs_from_the_proofs() -> None:
         dialer = end(ME, dialed=True)
         acceptor = end(OTHER, dialed=False, nonce=nonce)
         exchange_greetings(dialer, acceptor)
-        keys += [dialer.derive_frame_key(OTHER), acceptor.derive_frame_key(ME)]
+        keys += [dialer.derive_frame_key(), acceptor.derive_frame_key()]
         assert keys[-1] not in (
             None,
             dialer.compute_hello_hmac(b""),

@@ -131,7 +131,7 @@ def test_abandoned_connection_is_closed_so_that_a_crash_is_noticed(make: Make) -
             current.say_hello(hello("b"))
             run([end], lambda: len(end.relations) == 2)
             clock.advance(6.0)
-            current.send(framed(["ping"], TAG))
+            current.send(current.seal(framed(["ping"], TAG)))
             run([end], lambda: end.frames)
             clock.advance(1.0)
             run([end], abandoned.look)

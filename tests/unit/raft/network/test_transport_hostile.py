@@ -24,7 +24,6 @@ from tests.harness.raft.transport_ends import (
     framed,
     hello,
     make,
-    other,
     pair,
     run,
     still_works,
@@ -123,9 +122,9 @@ def test_malformed_frame_after_the_handshake_is_disconnected(
     one, two = pair
     raw = Raw(one)
     raw.say_hello(hello("c"))
-    raw.send(framed(["ping", 1], tag=TAG))
+    raw.send(raw.seal(framed(["ping", 1], tag=TAG)))
     run([one, two], lambda: one.frames)
-    raw.send(frame)
+    raw.send(raw.seal(frame) if frame[12:] else frame)  # The long frame has only its head.
     run([one, two], raw.look)
     assert one.frames == [("c", ["ping", 1])]
     assert one.transport.cut_off == 1
@@ -138,7 +137,7 @@ def test_frame_rejected_by_the_engine_closes_the_connection(pair: tuple[End, End
     one.cut = "it lies"
     raw = Raw(one)
     raw.say_hello(hello("c"))
-    raw.send(framed(["lie", 1], tag=TAG) + framed(["lie", 2], tag=TAG))
+    raw.send(raw.seal(framed(["lie", 1], tag=TAG)) + raw.seal(framed(["lie", 2], tag=TAG)))
     run([one, two], raw.look)
     assert one.frames == [("c", ["lie", 1])]
     assert "it lies" in one.refusals
@@ -151,9 +150,10 @@ def test_dialed_peer_must_not_send_frames(make: Make) -> None:
         run([one], lambda: not one.transport.poll(0.01))
         theirs, _ = server.accept()
         with theirs:
-            Raw(one, theirs).say_hello(hello("b"))
+            raw = Raw(one, theirs)
+            raw.say_hello(hello("b"))
             run([one], lambda: one.peers == ["b"])
-            theirs.sendall(framed(["next", 1], tag=TAG))
+            raw.send(raw.seal(framed(["next", 1], tag=TAG)))
             run([one], lambda: one.transport.cut_off == 1)
     assert one.peers == []
     assert one.frames == []
@@ -290,12 +290,3 @@ def test_relay_can_neither_read_nor_inject_frames(make: Make) -> None:
     assert b"node-a" in heard
     assert b"nobody" not in heard
     assert "failed authentication" in two.refusals[-1]
-
-
-def test_older_peer_without_frame_encryption_is_supported(make: Make) -> None:
-    new = make(hello("a"))
-    old = make(other(hello("b"), seals=False))
-    connect(new, old)
-    old.transport.send("a", ["pong"])
-    run([new, old], lambda: new.frames == [("b", ["pong"])])
-    assert still_works((new, old))
