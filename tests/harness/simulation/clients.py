@@ -32,7 +32,9 @@ from .invariants import Violation
 from .machine import AppliedCommands, read_job_value
 
 KEYS: Final = 6
-CALL_DEADLINE_S: Final = 10.0  # The engine's deadline on a slow clock, plus the longest disk stall.
+# The engine's deadline on a slow clock, with a margin. Time in which the engine is stalled does not
+# count, because it cannot end a call then, and stalls can follow each other without limit.
+CALL_DEADLINE_S: Final = 7.0
 ATTEMPTS: Final = 4
 RETRY_DELAY_MAX_S: Final = 10.0
 
@@ -48,7 +50,7 @@ class Call:
     request_id: bytes
     node: RaftNode
     started: int
-    attempt_s: float  # The start of the current attempt.
+    attempt_s: float  # The start of the current attempt, plus the stalls of its node since.
     attempts: int = 1
     retry_at_s: float = 0.0  # When to retry after a failure.
     is_attempt_done: bool = False  # The current attempt has finished.
@@ -213,6 +215,12 @@ class Clients:
 
     def _count_outcome(self, call: Call, end: str) -> None:
         self.stats[f"{'reads' if call.kind is Kind.READ else 'writes'} {end}"] += 1
+
+    def excuse_stall(self, node: RaftNode, duration_s: float) -> None:
+        """Extend the deadlines of the calls to a node whose engine could not run."""
+        for call in self.open:
+            if call.node is node:
+                call.attempt_s += duration_s
 
     def step(self, live: list[RaftNode], now_s: float, *, give_up: bool) -> None:
         """Retry or abandon failed calls, and check that every attempt finishes in time."""

@@ -234,7 +234,9 @@ class World:
             host.wakes_s = self.now_s
             self.run_action(host, lambda n, a=arrival: self._receive(n, a.source, a.frame))  # type: ignore[misc]
         for host in list(self.hosts.values()):
-            if host.node is not None and self.now_s >= host.wakes_s and not host.clock.busy:
+            if host.node is not None and host.clock.busy:
+                self.clients.excuse_stall(host.node, STEP_S)
+            elif host.node is not None and self.now_s >= host.wakes_s:
                 self.run_action(host, lambda node, host=host: self._run_iteration(node, host))  # type: ignore[misc]
         self.invariants.check([h.node for h in self._acted if h.node is not None])
         self._acted.clear()
