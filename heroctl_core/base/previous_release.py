@@ -5,6 +5,8 @@ each entry with the code that sends it, and all code whose comment says "the pre
 
 - `seals` in the hello (raft/network/handshake.py). Without it, 0.12.0 does not encrypt its frames.
 - `must_poll` in the response to a lock waiter's long poll (server/locks.py). Its client reads it.
+- The request's marker among the live leases of that response (raft/leases/manager.py). Without it,
+  its followers make their waiters poll.
 - `outdated_members` and `small_kit_members` in the description of a key change
   (node/keys/change.py). Without them, its `heroctl key install` fails.
 - The prefix "2-" of a worker's fingerprint (node/workers/run_directory.py). Without it, its workers

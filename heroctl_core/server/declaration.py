@@ -3,7 +3,7 @@
 One declaration provides request validation, OpenAPI, the reference page and the client's retry
 rule. Run scripts/generate after changing one, to regenerate the last two.
 
-    @operation("POST /v1/task-run/{name:.+}", permission="write on task", retry=Retry.MANUAL)
+    @operation("POST /v1/task-run/{name:.+}", permission="write on task", retry=Retry.WITH_KEY)
     def run_task(node: ApiNode, actor: Actor, name: str, request_id: bytes | None) -> TaskRunJson:
         """Request a manual run of a task."""
 

@@ -26,7 +26,7 @@ class OutputRequest:
         session: The session of the machine's agent, so that a clone does not answer.
     """
 
-    # An older agent would ignore a separate field, and send the secrets.
+    # Unlike a separate field, a prefix cannot be ignored by an agent that would send the secrets.
     _MASKED_PREFIX: ClassVar = "masked:"
 
     job: str

@@ -18,6 +18,7 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.errors import CommandRejected, HeroctlError
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.interface import Mode, Renewal, Replicator, Waiter
+from heroctl_core.raft.leases.waiter_ids import SESSION_BYTES, make_turn_request, make_waiter_id
 from heroctl_core.raft.network.credentials import PeerCredentials
 from heroctl_core.raft.runtime import RaftSettings, Runtime
 from heroctl_core.state.commands import Command, DeleteJob, PutJob
@@ -25,6 +26,7 @@ from heroctl_core.state.envelope import Envelope, encode, new_request_id
 from heroctl_core.state.lock_commands import DropLocks, TakeLock
 from heroctl_core.state.outcome import Applied, Outcome, Rejected
 from tests.harness.in_memory.replicator import InMemoryReplicator
+from tests.harness.polling import wait
 
 DEADLINE_S = 10.0
 
@@ -215,6 +217,19 @@ def test_lease_renewal_writes_nothing_and_admits_waiters(replicator: Replicator)
     assert replicator.renew_leases([one], [waiter]).result(DEADLINE_S) == Renewal(
         frozenset(), frozenset([other])
     )
+
+
+def test_long_poll_ends_when_a_waiter_of_its_session_has_its_turn(replicator: Replicator) -> None:
+    lease = b"1" * 16
+    session = b"s" * SESSION_BYTES
+    propose(replicator, TakeLock("invoices", lease, "web-1", 60_000)).result(DEADLINE_S)
+    waiter = Waiter(make_waiter_id(session, 0), "invoices", "web-2")
+    marker = make_turn_request(session)
+    poll = replicator.renew_leases([marker], [waiter])
+    wait(lambda: replicator.renew_leases().result(DEADLINE_S).waiting == (waiter,))
+    assert not poll.done()
+    propose(replicator, DropLocks([["invoices", lease]])).result(DEADLINE_S)
+    assert poll.result(DEADLINE_S) == Renewal(frozenset([marker]), frozenset([waiter.waiter]))
 
 
 def test_single_voter_reports_itself_as_leader(replicator: Replicator) -> None:

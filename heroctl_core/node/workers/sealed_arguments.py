@@ -30,7 +30,7 @@ class SealedArguments:
     """One caller's validated `backup` and `alerts`, with digests in place of the mappings.
 
     Attributes:
-        backup: The request's `backup`. A destination is left as it is, for workers of 0.8.0.
+        backup: The request's `backup`. A plain destination has no secret, and stays as it is.
         alerts: The request's `alerts`: digests, and functions as `module:attribute`.
     """
 

@@ -56,7 +56,7 @@ def inbox(monkeypatch: pytest.MonkeyPatch) -> Inbox:
 
 def expire_wait(node: ControlPlane, reason: str, monkeypatch: pytest.MonkeyPatch) -> None:
     wait(lambda: reason in " ".join(node.status().warnings))
-    node.alerts.evaluate()  # An evaluation that is already running has the previous reason.
+    node.alerts._evaluate()  # An evaluation that is already running has the previous reason.
     monkeypatch.setattr(backup_rules, "RECOVERY_WAIT_S", 0.1)
 
 

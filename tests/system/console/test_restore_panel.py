@@ -266,7 +266,7 @@ def test_command_of_the_newest_backup_stays_after_a_click(
         command = _find_command(page).text_content() or ""
         assert command.endswith(chosen)
         page.locator(f".restore {target}").first.click()
-        served.node.backups.change_archive(chosen, _finish_uploads)
+        served.node.backups._change_archive(chosen, _finish_uploads)
         [newer] = seed_backups(served.node, days=1)
         page.evaluate(REFRESH_JS)
         expect(page.locator("input[name=of]").first).to_have_value(newer)
