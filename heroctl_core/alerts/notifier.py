@@ -301,7 +301,7 @@ def save_alert_episodes(path: Path, episodes: Episodes) -> None:
 
 
 def _serialize_episode(episode: Episode) -> dict[str, Any]:
-    """Serialize an episode (one alert occurrence) in a form that older releases can read."""
+    """Serialize an episode (one alert occurrence) for the delivery state file."""
     fields = ["name", "subject", "severity", "text", "action", "is_local"]
     alert = {field: getattr(episode.alert, field) for field in fields}
     return {
@@ -316,7 +316,7 @@ def _serialize_episode(episode: Episode) -> dict[str, Any]:
 def _parse_episode(value: dict[str, Any]) -> Episode:
     """Parse an episode (one alert occurrence) from the delivery state file."""
     fields = value["alert"]
-    fields["text"] = redact(str(fields["text"]))  # Release 0.9.0 did not redact errors of tasks.
+    fields["text"] = redact(str(fields["text"]))  # An old file has errors of tasks unredacted.
     alert = Alert(**{**fields, "severity": Severity(fields["severity"])})
     since_ms = int(value["since_ms"])
     notified_ms = int(value["told_ms"])

@@ -67,7 +67,7 @@ class AlertRule:
             self.name,
             subject,
             self.severity,
-            redact(problem.text),  # An older node or agent may have recorded the cause.
+            redact(problem.text),  # An old row may have the cause unredacted.
             format_action(problem.advice or self.advice, rendered, is_choice=self.is_choice),
             self.is_local or problem.is_local,
             redact(problem.cause),

@@ -116,7 +116,7 @@ class Restores:
 def _find_restore_sender(name: str, status: RaftStatus) -> Member | None:
     """Return the member that is sending the rows of the restore `name`.
 
-    Return None if an older release started the restore or the member was removed.
+    Return None if the member was removed, or an old restore does not name it.
     """
     member_id = name.rpartition(" ")[2]
     return next((m for m in status.members if m.member_id == member_id), None)

@@ -33,10 +33,7 @@ def check_api_address(text: str) -> str:
 
 
 def validate_cron_expression(line: str) -> str:
-    """Return the five-field form of a cron expression or of a nickname such as `@daily`.
-
-    A member of an older release would ignore a shared configuration that contains a nickname.
-    """
+    """Return the five-field form of a cron expression or of a nickname such as `@daily`."""
     from ..base.schedule import CRON_NICKNAMES, find_cron_error
 
     if line in CRON_NICKNAMES:

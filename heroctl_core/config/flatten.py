@@ -9,20 +9,13 @@ import json
 from collections.abc import Iterator, Mapping
 from dataclasses import is_dataclass, replace
 from hashlib import sha256
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from ..base.json_text import HIDDEN
+from ..base.previous_release import KEYS_OMITTED_FROM_DIGEST
 from ..base.redaction import redact
 from .model import Config, Secret
 from .options import get_key_name, list_keys, list_option_fields
-
-# The keys that older releases do not have, with their defaults.
-_NEWER_DEFAULTS: Final = (
-    ("continuous", None),
-    ("verify_every_days", 1),
-    ("writes_wait", True),
-    ("write_only", False),
-)
 
 
 class ConfigChange(NamedTuple):
@@ -119,14 +112,13 @@ def _merge_reloadable_keys(
 def compute_config_digest(block: object) -> str:
     """Return a hash of a block that does not depend on its secrets.
 
-    Newer keys are omitted at their defaults, so that the hash matches that of older releases.
+    So that the hash matches that of the previous release, some keys are omitted at their defaults,
+    and text is not redacted.
     """
     flattened = {
-        key: value
-        if isinstance(value, str)
-        else to_json_value(value)  # Other releases redact no text.
+        key: value if isinstance(value, str) else to_json_value(value)
         for key, value in flatten_config(block)
-        if (key.rpartition(".")[2], value) not in _NEWER_DEFAULTS
+        if (key.rpartition(".")[2], value) not in KEYS_OMITTED_FROM_DIGEST
     }
     text = json.dumps(flattened, sort_keys=True)
     return sha256(text.encode()).hexdigest()[:16]

@@ -51,7 +51,7 @@ class SharedConfig:
 def serialize_blocks(shared: SharedConfig, *, with_secrets: bool) -> dict[str, Any]:
     """Return `backup` and `alerts` as they would be written in server.yaml.
 
-    Defaults are omitted, so a release that adds a key still writes what older nodes can read.
+    Defaults are omitted, so that a new key does not keep the previous release from reading them.
     """
 
     def serialize(value: Any) -> Any:

@@ -75,8 +75,8 @@ def put_role(rows: StateRows, body: list[Any]) -> None:
 def put_token(rows: StateRows, body: list[Any]) -> None:
     """Write a token.
 
-    The body is [accessor, name, secret_hash, policies, expires_ms, expect, roles]. A body from a
-    release without roles ends with `expect`.
+    The body is [accessor, name, secret_hash, policies, expires_ms, expect, roles]. An old body
+    ends with `expect`.
     """
     accessor, name, secret_hash, policies, expires_ms, expect, *optional = body
     _check_accessor_and_hash_format(accessor, secret_hash)

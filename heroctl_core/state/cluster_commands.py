@@ -80,7 +80,7 @@ class StageEmptyRows(Command):
     """Stage extension rows with an empty value for an online restore.
 
     An extension uses such rows for the members of a set, for example. This is a separate command
-    because StageRows rejects empty values on older nodes (schema 8), and all nodes must agree.
+    because StageRows rejects empty values, and its replay must not change.
     """
 
     name: str

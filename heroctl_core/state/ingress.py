@@ -131,7 +131,7 @@ def _check_host_and_path_unused(rows: StateRows, name: str, location: str, *, ow
     """Reject the command if another ingress route uses the same host and path.
 
     `own` is the number of uses that belong to the route `name` itself: 1 if it has already been
-    written, otherwise 0. Routes written by older releases may share a host and path.
+    written, otherwise 0. Old routes may share a host and path.
     """
     if rows.location_references.counts.get(location, 0) > own:
         holder = min(key for key in rows.location_references.keys[location] if key != name)

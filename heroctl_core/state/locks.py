@@ -166,7 +166,7 @@ def rebuild_leases(rows: StateRows) -> None:
 def describe_held_lock(name: str, row: dict[str, Any]) -> str:
     """Return the message that says who holds a lock."""
     message = f"{describe_row(LOCKS, name)} is held by {row['holder']}"
-    # The message is replicated, so it must not change for the locks that older releases know.
+    # The message is replicated, so it must not change for the locks in old logs.
     is_broken_hold = "is_hold" in row and "broken_ms" in row
     return f"{message}, and is broken: it is free after its TTL" if is_broken_hold else message
 

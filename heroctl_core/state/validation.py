@@ -3,7 +3,7 @@
 Each command kind declares the exact type of every value in its body. That bounds the nesting depth,
 and it guarantees that the body decodes to what was encoded. Checks that depend on the state, or
 that only enforce a convention, belong to the rules. The rules must also refuse everything that is
-refused here, because the log may hold commands that an older release proposed unchecked.
+refused here, because an old log may hold commands that were proposed unchecked.
 
 Error messages name the field and the type of the value, never the value, which may be a secret.
 
@@ -185,8 +185,7 @@ class _Tuple(_Field):
     def check_values(self, values: list[Any]) -> None:
         """Check each value against the type of the field at the same position.
 
-        There may be fewer values than fields, because older releases omit fields that were added
-        later.
+        There may be fewer values than fields, because a short body omits the last ones.
         """
         position = 0
         try:

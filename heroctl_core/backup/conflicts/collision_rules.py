@@ -97,7 +97,7 @@ def list_unknown_snapshots(
     recorded = {snapshot.content_id for snapshot in own.list_snapshots()}
     known = [name for _, name in stored if name.content_id in recorded]
     last_revision = max([own.find_given_up_revision(), *(name.revision for name in known)])
-    # In older releases, `--accept-older` did not raise the revision, so a snapshot that the
+    # In an old history, `--accept-older` did not raise the revision, so a snapshot that the
     # operator gave up can still have the highest one. Compare the creation times as well, or that
     # snapshot would be reported again.
     times = (name.created_ms for name in (*known, *own.list_snapshots(only_accepted=True)))

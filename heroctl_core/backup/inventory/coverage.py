@@ -176,7 +176,7 @@ def add_verified_snapshots(
 ) -> Judgement:
     """Add the intact snapshots that the cluster has not verified, such as those before a restore.
 
-    Each is reported as a disproved finding, which a node of an earlier release accepts and ignores.
+    Each is reported as a disproved finding.
     """
     revisions = _filter_snapshots(expected, reads.intact - expected.snapshot_sizes.keys())
     newest = sorted(revisions, key=revisions.__getitem__)[-BACKUP_RECORDS:]

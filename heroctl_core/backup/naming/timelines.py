@@ -140,7 +140,7 @@ class Timeline:
 
     @property
     def newest_record(self) -> TimelinePoint | None:
-        """The newest snapshot with a `replaces` field. A 0.5.0 leader writes none."""
+        """The newest snapshot with a `replaces` field. Old snapshots have none."""
         return next((point for point in reversed(self.points) if point.replaces), None)
 
     @property

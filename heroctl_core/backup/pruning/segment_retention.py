@@ -22,7 +22,7 @@ from ..naming.names import (
     segment_listing_marker,
     strip_version,
 )
-from ..naming.ownership import SegmentOwnership
+from ..naming.old_buckets import SegmentOwnership
 from ..storage.base import ListedObject
 
 if TYPE_CHECKING:

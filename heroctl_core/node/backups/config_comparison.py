@@ -70,7 +70,7 @@ class BackupConfigCheck:
         record = CONFIG_DIGESTS[config.node.name]
         digest = self._get_digest(config)
         if self._replicator.status().leader_id and record.read(self._backups) != digest:
-            with suppress(NotApplied):  # The write fails while an older release is in the cluster.
+            with suppress(NotApplied):  # The next run tries again.
                 record.write(self._backups, digest)
 
     def find_warnings(self) -> tuple[str, ...]:

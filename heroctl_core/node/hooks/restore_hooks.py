@@ -129,7 +129,7 @@ class RestoreHooks:
 def record_baseline(data_dir: Path, restored_revision: int) -> None:
     """Create DATA_DIR/hooks/ if it is missing, and mark `restored_revision` as needing no hook.
 
-    Older releases did not record their hook calls. Without a baseline, an upgraded node would call
+    An old data directory has no record of hook calls. Without a baseline, its node would call
     the hooks again for a restore that happened long ago. At the first start after a restore, the
     hooks are still due, so the caller passes 0.
     """

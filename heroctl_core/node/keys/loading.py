@@ -19,13 +19,12 @@ from ...crypto.sealed import read_wrapping_key_id
 from ...errors import ConfigError, NoKey, WrongKey
 from ...raft.datadir.checks import CLUSTER_KEY as CLUSTER_KEY
 from ...raft.datadir.directory import DataDirectory
+from ...raft.datadir.old_files import infer_key_in_use
 from ...raft.datadir.stored_state import read_state_until_failure, read_stored_state
 from ...raft.network.authentication import PROOF_LABEL, Certificate
 from ...raft.network.credentials import DerivedTls, TlsCredentials, TlsFiles, TlsSource
-from ...state.extensions import SHARED_CONFIG
 from ...state.machine import StateMachine
 from ...state.secrets import KEYRING_KEY
-from ...state.shared_config import SHARED_CONFIG_KEY
 from .cache import load_key_state, read_key_cache
 from .files import find_missing_key
 from .generated import load_generated_keys
@@ -236,20 +235,13 @@ def _needs_other_key(config: Config, data_dir: DataDirectory, keys: NodeKeys) ->
 
 
 def _infer_earlier_key_state(data_dir: DataDirectory, chain: Sequence[str]) -> KeyState | None:
-    """Return the state of a node without a key cache, if an earlier key has sealed its data.
-
-    Release 0.6.0 wrote no cache, and its key file may be replaced together with the program.
-    """
+    """Return the state of a node without a key cache, if an earlier key has sealed its data."""
     if (header := data_dir.header) is None:
         return None
     directory = data_dir.generation_directory
     machine = read_state_until_failure(directory, header, include_uncommitted=True).machine
-    sealed = None
-    if (keyring := machine.get("keyring", KEYRING_KEY)) is not None:
-        sealed = unpack(keyring)["wrapped"]
-    elif len(header.lineage) == 1:  # A restore leaves this row sealed with the snapshot's key.
-        sealed = machine.get(SHARED_CONFIG, SHARED_CONFIG_KEY)
-    if sealed is None or (key_id := read_wrapping_key_id(sealed)) not in chain[1:]:
+    key_id = infer_key_in_use(header, machine)
+    if key_id is None or key_id not in chain[1:]:
         return None
     return KeyState(key_id, is_tentative=True).merge(read_key_record(machine), chain)
 

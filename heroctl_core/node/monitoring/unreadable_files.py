@@ -141,7 +141,7 @@ class UnreadableFileReporter:
     def await_warnings(self) -> list[str]:
         """Return all warnings, once the members have examined the latest shared configuration.
 
-        The wait is bounded, because a member of an older release never reports.
+        The wait is bounded, because a member that ignores that configuration never reports.
         """
         deadline_s = time.monotonic() + _REPORT_WAIT_S
         while any(member.connected for member in self._list_unreported_members()):
@@ -155,8 +155,8 @@ class UnreadableFileReporter:
         if names and self._get_shared_digest():
             warnings.append(
                 f"it is unknown whether {', '.join(names)} can read the files that the shared "
-                "configuration names: a node that is down, runs an older release or ignores the "
-                "shared configuration does not report that"
+                "configuration names: a node that is down or ignores the shared configuration "
+                "does not report that"
             )
         return warnings
 

@@ -47,7 +47,7 @@ def require_declaration(runtime: Runtime, data_dir: DataDirectory) -> None:
 
 
 def _has_run_as_confirmed(runtime: Runtime) -> bool:
-    """Check for an earlier standalone run with a release up to 0.12.0.
+    """Check for a standalone run from before declarations; see raft/datadir/old_files.py.
 
     A short run leaves no other trace than the log entry of its election.
     """

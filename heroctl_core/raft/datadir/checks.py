@@ -104,7 +104,7 @@ def read_current_generation_name(file: Path) -> str:
 
 
 class Receipt(TypedDict, total=False):
-    """The record of a restore. It is empty without one, and earlier releases wrote fewer keys."""
+    """The record of a restore. It is empty without one, and an old record has fewer keys."""
 
     archive: str
     archive_sha256: str

@@ -42,7 +42,7 @@ class DumpHeader:
     """The metadata at the start of a Raft snapshot.
 
     `configuration` is the encoded membership at `index`. `counts`, `fingerprints` and the extension
-    `versions` are keyed by row kind. Older releases neither write nor read `versions`.
+    `versions` are keyed by row kind. An old snapshot has no `versions`.
     """
 
     lineage: Lineage

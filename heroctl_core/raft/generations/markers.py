@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from ..datadir.checks import read_receipt
 from ..datadir.directory import DataDirectory
 from .rules import DepartureRecord
 
@@ -38,16 +37,6 @@ def is_confirmed(directory: DataDirectory) -> bool:
     voters = header.parent_voters
     departed = directory.get_departed_parent_voters() & voters
     return bool(voters) and len(departed) > len(voters) // 2
-
-
-def has_run_without_declaration(directory: DataDirectory) -> bool:
-    """Check whether a standalone node has counted as confirmed under a release up to 0.12.0.
-
-    Only its pause of locks has recorded that. Later receipts always have `others_destroyed`.
-    """
-    if directory.read_marker("locks") is None:
-        return False
-    return read_receipt(directory.path).get("others_destroyed") is not False
 
 
 def confirm_generation(

@@ -18,7 +18,7 @@ from ...config.peers import derive_node_name
 KEPT_REMOVED: Final = 64  # How many removed members, and how many revocations, are remembered.
 _REMOVED: Final = "removed"  # Stored next to the member ids, which are hex and cannot clash.
 # This prefix plus a node name denotes all of that node's certificates. Revocations are stored with
-# the removed members, where older releases preserve them without interpreting them.
+# the removed members.
 CERTIFICATE_PREFIX: Final = "certificate/"
 # This prefix plus a key id denotes the certificates derived from that secrets key, which a revoked
 # machine still has. No node name contains a colon.

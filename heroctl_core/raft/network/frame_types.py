@@ -4,7 +4,7 @@ A frame is a list: its type, then the fields that are given here. raft/consensus
 the fields and calls the handler. The values are part of the protocol, so they never change.
 
 A node disconnects a peer that sends a type that it does not know. These later messages therefore
-travel disguised as older ones, which the releases before them ignore or treat as harmless:
+travel disguised as older ones:
 
 - A latency report is the ADMIN_RESPONSE to request LATENCY_REPORT_NUMBER (raft/health/latency.py).
 - An exception in an extension call is the ADMIN_RESPONSE to request CALL_FAILURE_NUMBER
@@ -24,7 +24,7 @@ travel disguised as older ones, which the releases before them ignore or treat a
 - The time for which a leader has listened for heartbeats is the age of a node with an empty name.
   A node's silence within that time has a reserved name too (raft/requests/admin_requests.py).
 
-They must stay, because released nodes send and expect them. Do not add to this list. The next new
+They must stay, because the previous release sends and expects them. Do not add to this list. A new
 message gets its own frame type, which a node announces in its hello (raft/network/handshake.py),
 and which is sent only to the peers that have announced it.
 """
@@ -78,5 +78,5 @@ FORWARDED_WRITE_NUMBER: Final = 0
 CALL_FAILURE_NUMBER: Final = 1
 LATENCY_REPORT_NUMBER: Final = 2**63 - 1
 
-# A commit notice needs no response. Releases up to 0.7.0 send one, which confirms no other message.
+# A commit notice needs no response.
 COMMIT_NOTICE_SEQ: Final = 0

@@ -30,9 +30,10 @@ from ...raft.datadir.checks import (
 from ...raft.datadir.directory import GENERATION_RECEIPT_FILE, DataDirectory
 from ...raft.datadir.header import RESTORED_INDEX, Header
 from ...raft.datadir.identity import Identity, read_json, write_json
+from ...raft.datadir.old_files import has_run_without_declaration
 from ...raft.datadir.stored_state import StoredState, read_state_until_failure
 from ...raft.dumps.writer import write_dump
-from ...raft.generations.markers import has_run_without_declaration, is_confirmed
+from ...raft.generations.markers import is_confirmed
 from ...raft.interface import Generation
 from ...raft.log.entry_log import RaftLog
 from ...raft.members.membership import Configuration, MemberSpec

@@ -45,7 +45,7 @@ def build_initial_backup_records(plan: RestorePlan, replaced: View | None) -> di
     if plan.options.force_bootstrap:
         origin["forced"] = True
     if is_copy(plan.archive.header, plan.present):
-        # This replaces the timelines of an earlier copy to which 0.6.0 gave the source's id.
+        # This replaces the timelines of an old copy that has the source's id (old_buckets.py).
         origin["source"] = plan.archive.header.cluster_id
     if plan.options._is_automatic:
         final = plan.options._final

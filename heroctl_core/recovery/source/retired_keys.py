@@ -17,8 +17,6 @@ from ...errors import StorageError
 from ...snapshot.archive import outline
 from .downloads import Downloader
 
-FORGERY_RISK = "it may be forged, or come from a node that runs release 0.6.0"
-
 
 def list_newer_key_ids(keys: Sequence[BackupKey], key_ids: Collection[str]) -> set[str]:
     """Return the keys that have replaced one of `key_ids`, the keys of an archive.

@@ -38,7 +38,7 @@ from ...errors import (
 from ...snapshot.archive import outline
 from ...values.timeline_ids import get_generation, shorten_id
 from .downloads import DownloadedSnapshot, Downloader, Reporter, suggest_former_version
-from .retired_keys import FORGERY_RISK, find_snapshot_with_newer_key
+from .retired_keys import find_snapshot_with_newer_key
 from .shortfalls import describe_unreadable, may_precede_target
 
 _LIST_HINT: Final = "list all snapshots: heroctl snapshot list"
@@ -144,7 +144,7 @@ class SnapshotSelector:
             return False
         text = (
             f"{download.label} has a retired key, although {newer.name} already has a newer one: "
-            f"{FORGERY_RISK}"
+            "it may be forged"
         )
         if not self._allow_older:
             name = shell_quote(str(base.snapshot))

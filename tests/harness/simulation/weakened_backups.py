@@ -16,7 +16,8 @@ from heroctl_core.backup.inventory import coverage, destination_records
 from heroctl_core.backup.inventory.authentication import Unproven
 from heroctl_core.backup.inventory.findings import Judgement
 from heroctl_core.backup.naming import timelines
-from heroctl_core.backup.naming.ownership import Owner, SegmentOwnership
+from heroctl_core.backup.naming.old_buckets import SegmentOwnership
+from heroctl_core.backup.naming.ownership import Owner
 from heroctl_core.backup.naming.timelines import Timeline, TimelinePoint, is_superseded
 from heroctl_core.backup.repair import location_check
 from heroctl_core.backup.repair import rules as repair_rules

@@ -181,7 +181,7 @@ class SqliteAdapter:
         self._connection = self._inode = None
 
     def _read_recorded_id(self, restored: int | None) -> int | None:
-        # A record of an earlier restore is void: 0.12.0 or other hooks have loaded a copy since.
+        # A record of an earlier restore is void, because other hooks have loaded a copy since.
         recorded = self._record.read()
         return (recorded.file_id or None) if recorded and recorded.restored == restored else None
 

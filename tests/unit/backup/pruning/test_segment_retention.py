@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core.backup.naming.names import SkipMarker, build_archive_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record
-from heroctl_core.backup.naming.ownership import SegmentOwnership
+from heroctl_core.backup.naming.old_buckets import SegmentOwnership
 from heroctl_core.backup.pruning.prune import delete_within_time_limit
 from heroctl_core.backup.pruning.segment_retention import plan_segment_deletion
 from heroctl_core.backup.storage.base import ListedObject
