@@ -8,7 +8,7 @@ forms checks `StateRows.command_version`. Beyond that, an old log may hold:
   exception stops the node, because it may have occurred on this machine only. A node needs the
   extension to restart with such a call in its log, and an offline save stops before it. A follower
   without the extension gets a Raft snapshot instead (raft/consensus/replication.py).
-- Short bodies, from before fields were appended to their command.
+- Short bodies, from before fields were appended to their command (compatibility.py).
 - Commands that 0.5.0 proposed unchecked, such as a lone expectation (envelope.py), or an integer of
   64 unsigned bits (invariants.py).
 - Entries beyond the limit, because 0.5.0 filled it with one command and added the overhead on top.
@@ -21,25 +21,12 @@ from typing import Any, Final
 from .. import limits
 from ..base.plain_values import Converter, build_converter
 from ..errors import StateDefect
-from .command_kinds import FIELD_COUNTS, KINDS
 from .compatibility import EFFECTS_VERSION
 from .extension_rules import convert_refusal, write_extension_changes
 from .extensions import CallRules, CallStamp, Extension, Refusal, is_extension_name, run_apply
 from .rows import RuleViolation, StateRows
 
 LARGEST_ENTRY_BYTES: Final = limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES
-
-
-def _list_short_bodies(command: Any) -> dict[int, int]:
-    schemas = [command.since_schema, *command.added_fields.values()]
-    first_length = FIELD_COUNTS[command.kind] - len(command.added_fields)
-    return dict(enumerate(schemas[:-1], first_length))
-
-
-# For each kind of command, the lengths of its short bodies, and the schema that each needs.
-SHORT_BODIES: Final[dict[int, dict[int, int]]] = {
-    kind: _list_short_bodies(command) for kind, command in KINDS.items() if command.added_fields
-}
 
 
 def build_old_converter(annotation: Any, rules: CallRules) -> Converter:
