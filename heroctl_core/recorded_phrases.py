@@ -98,31 +98,15 @@ def describe_as_refused_write(message: str) -> str:
     return message.replace(READ_REFUSED, WRITE_REFUSED, 1)
 
 
-def parse_unknown_route(message: str) -> str | None:
-    """Return the method and path for which a node up to release 0.6.0 has no route, or None."""
-    return message.removeprefix("no route ") if message.startswith("no route ") else None
-
-
 def is_unknown_parameter(message: str, name: str) -> bool:
-    """Return whether a released node refused the query parameter `name`, which it does not know."""
+    """Return whether the previous release refused the query parameter `name` as unknown."""
     return f"unknown query parameter {name!r}" in message
 
 
 def is_unknown_call_action(message: str) -> bool:
-    """Return whether a node up to release 0.12.0 refused a transaction because it has a call."""
+    """Return whether the previous release refused a transaction because it has a call."""
     pattern = f"{_OPERATION}action is 'call'; allowed: put, delete, expect"
     return re.fullmatch(pattern, message) is not None
-
-
-def reports_stored_end(warning: str) -> bool:
-    """Return whether a 0.6.0 node warns that the stored changes end before the requested time."""
-    return warning.startswith("stored changes end at")
-
-
-def reports_unreadable_backup(warning: str) -> bool:
-    """Return whether a 0.6.0 node warns that it returned an older state instead of refusing."""
-    phrases = (": it may have", ": trying the next", "changes are missing after")
-    return any(phrase in warning for phrase in phrases)
 
 
 def split_operation_number(message: str) -> tuple[int | None, str]:

@@ -6,8 +6,6 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, cast
 
 from heroctl_core import Client, build_path
-from heroctl_core.errors import UsageError
-from heroctl_core.recorded_phrases import is_unknown_parameter
 
 if TYPE_CHECKING:
     from typing import BinaryIO
@@ -24,13 +22,7 @@ def download_export(
     on_size: Callable[[int], None] | None = None,
 ) -> ExportSummaryJson:
     """Write an archive of the backed-up state that `query` selects to `sink`."""
-    path = build_path("backup", "export")
-    try:
-        received = client.download(path, query, sink, on_size)
-    except UsageError as error:
-        if not is_unknown_parameter(error.message, "allow_older"):
-            raise
-        received = client.download(path, {**query, "allow_older": None}, sink, on_size)
+    received = client.download(build_path("backup", "export"), query, sink, on_size)
     return cast("ExportSummaryJson", received.summary)
 
 

@@ -122,7 +122,7 @@ def _find_outage(status: StatusJson, voters: Voters) -> Condition | None:
 
 
 def _find_restore_hold(status: StatusJson) -> Condition | None:
-    if status.get("is_rehearsal"):
+    if status["is_rehearsal"]:
         return conditions.REHEARSAL
     if status["is_paused"]:
         return conditions.PAUSED
@@ -138,7 +138,7 @@ def _find_failure(
             return conditions.UNREADABLE_BACKUPS
     else:
         is_new = conditions.BACKUPS_OFF in steps or conditions.UNTESTED in steps
-        if point.get("lowered") or (point["seconds"] is None and not is_new):
+        if point["lowered"] or (point["seconds"] is None and not is_new):
             return conditions.NOT_SAFE
     return conditions.DEGRADED if status["mode"] == "DEGRADED" else None
 
@@ -174,10 +174,9 @@ def _choose_advice(
     for alert in alerts:
         is_cause = condition is conditions.NOT_SAFE and alert["severity"] == "critical"
         if is_cause or alert["name"] == condition.alert:
-            action = alert["action"]
-            return Advice(alert.get("advice", action), tuple(alert.get("commands", ())), action)
+            return Advice(alert["advice"], tuple(alert["commands"]), alert["action"])
     if condition in (conditions.NO_MAJORITY, conditions.DEGRADED):
-        return conditions.START_NODES[status.get("has_unit", True)]
+        return conditions.START_NODES[status["has_unit"]]
     return condition.advice
 
 
@@ -189,7 +188,7 @@ def _find_recovery_point(
         if alert["name"] in CONFLICT_ALERTS:
             return None, f"{_UNKNOWN} until the alert {alert['name']} is resolved"
     point = status.get("recovery_point")
-    lag = status.get("exposure")
+    lag = status["exposure"]
     # Without a leader the lag stands still, although other nodes may be accepting writes.
     if lag and (point is None or status["leader"] is None):
         return None, lag["text"]

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 def describe_lock_pause(status: StatusJson) -> str | None:
     """Say when locks are available again, or return None if they are not paused."""
-    remaining_s = status.get("lock_pause_s", 0)
+    remaining_s = status["lock_pause_s"]
     if remaining_s == 0:
         return None
     if remaining_s is None and status["fencing"] in ("serving", "contested"):

@@ -19,7 +19,7 @@ def list_problems(
     warnings = _merge_unreachable_warnings(status)
     alerts = [
         alert.copy()
-        for alert in status.get("alerts", ())
+        for alert in status["alerts"]
         if _is_worth_showing(alert, status, is_majority_missing=is_majority_missing)
     ]
     alerts.sort(key=lambda alert: alert["severity"] != "critical")

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 
 def describe_state_size(status: StatusJson) -> str:
     """Return the state's size and its limit, such as "40.0 MB of at most 2.1 GB"."""
-    size_bytes = status.get("state_bytes")
-    limit_bytes = status.get("state_limit_bytes")
+    size_bytes = status["state_bytes"]
+    limit_bytes = status["state_limit_bytes"]
     if size_bytes is None or limit_bytes is None:
         return "unknown"
     return f"{format_size(size_bytes)} of at most {format_size(limit_bytes)}"
@@ -21,8 +21,8 @@ def describe_state_size(status: StatusJson) -> str:
 
 def describe_needed_memory(status: StatusJson) -> str:
     """Return the memory that each node needs, and what the reporting node has."""
-    needed_bytes = status.get("memory_needed_bytes")
-    memory_bytes = status.get("memory_limit_bytes")
+    needed_bytes = status["memory_needed_bytes"]
+    memory_bytes = status["memory_limit_bytes"]
     if needed_bytes is None:
         return "unknown"
     if memory_bytes is None:

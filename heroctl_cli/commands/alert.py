@@ -40,7 +40,7 @@ def _test_alert_channels(addr: str | None) -> None:
 def _list_alerts(addr: str | None) -> None:
     with connection.connect(addr) as client:
         status = TypedApi(client).get_status()
-    alerts = status.get("alerts", [])
+    alerts = status["alerts"]
     if status["is_paused"]:
         output.warn("the cluster is paused after a restore, so its alerts are suspended")
     if not status["has_quorum"]:  # A starting node evaluates no alerts until it has caught up.
@@ -55,7 +55,7 @@ def print_alerts(alerts: list[ActiveAlertJson]) -> None:
     for alert in alerts:
         output.print_prose(f"{alert['severity']}: {alert['text']} ({alert['name']})")
         output.print_prose(f"  what to do: {alert['action']}")
-        if acknowledgment := alert.get("acknowledged"):
+        if acknowledgment := alert["acknowledged"]:
             output.print_prose(
                 f"  acknowledged by {acknowledgment['by']} at {acknowledgment['at']}"
             )

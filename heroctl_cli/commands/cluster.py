@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 def list_members(addr: str | None) -> None:
     with connection.connect(addr) as client:
         response = connection.allow_stale_reads(client).list_cluster_members()
-    for warning in response.get("warnings", ()):
+    for warning in response["warnings"]:
         output.warn(warning)
     output.print_result(response["items"], text=lambda: _print_members(response["items"]))
 

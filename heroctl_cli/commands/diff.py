@@ -68,7 +68,7 @@ def diff_snapshots(
                 directory = stack.enter_context(temporary_directory())
                 name = str(Path(directory, _LIVE))
                 summary = saves.save_snapshot(addr, name, data_dir, key_files, with_key=not keys)
-                if warning := summary.get("warning"):
+                if warning := summary["warning"]:
                     output.warn(warning)
                 if file_key := summary.get("file_key"):
                     file_keys = FileKeys.from_file_key(b64decode(file_key))

@@ -89,7 +89,7 @@ def _print_status(status: StatusJson, health: Health, *, verbose: bool) -> None:
         "members": _describe_member_connectivity(members) if members else None,
         "recovery point": health.recovery_text,
     }
-    if joins := describe_recent_joins(status.get("alerts", ()), time.time()):
+    if joins := describe_recent_joins(status["alerts"], time.time()):
         summary["new members"] = f"{joins} (if unexpected, see heroctl alert list)"
     _print_aligned_fields(summary)
     _print_problems(status, health)
@@ -110,7 +110,7 @@ def _print_problems(status: StatusJson, health: Health) -> None:
     warnings = list(health.warnings)
     steps = health.format_next_step([*warnings, *(each["action"] for each in health.alerts)])
     if health.condition is conditions.NO_MAJORITY:
-        sudo = "sudo " if status.get("has_unit", True) else ""
+        sudo = "sudo " if status["has_unit"] else ""
         effect = f"no writes since {health.no_quorum_since}; {_describe_local_state(status)}"
         steps = [effect, *steps, *(line.format(sudo=sudo) for line in _LAST_RESORT)]
     elif view := _describe_local_view(status, health):
@@ -135,10 +135,10 @@ def _print_members(status: StatusJson) -> None:
                 "leader" if member["is_leader"] else member["role"],
                 member["is_connected"],
                 member["member_id"],
-                format_latency(member.get("sync_s")),
+                format_latency(member["sync_s"]),
                 None
                 if member["member_id"] == status["member_id"]
-                else format_latency(member.get("rtt_s")),
+                else format_latency(member["rtt_s"]),
             ]
             for member in status["members"]
         ],

@@ -117,7 +117,7 @@ def _wait_for_manual_task_run(client: Client, name: str, due_at: str) -> TaskRun
         if run is None:
             raise HeroctlError(f"the run requested at {due_at} is no longer in the task's history")
         is_retried = run is task["runs"][0] and run["state"] == "failed"
-        is_retried = is_retried and run.get("backoff_s") is not None
+        is_retried = is_retried and run["backoff_s"] is not None
         if run["state"] not in ("requested", "running") and not is_retried:
             return run
         if task["process"]:

@@ -87,7 +87,7 @@ def _judge_run(run: BackupRunJson) -> tuple[StatusBadge, str]:
 
 
 def _summarize_tests(tests: RestoreTestListJson, seen_test: str) -> Activity | None:
-    running = tests.get("running")
+    running = tests["running"]
     if running and all(test["name"] != running for test in tests["items"]):
         return Activity(_TEST, _RUNNING, rfc3339(int(running)))  # A test is named by its start.
     # Only its node knows of a running test. An earlier verdict must not pass for its result.

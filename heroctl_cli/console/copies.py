@@ -58,10 +58,10 @@ def build_backup_table(backup_status: BackupStatusJson, first: int, limit: int) 
     snapshots = backup_status["snapshots"]
     suffixes = list_time_suffixes([snapshot["created_at"] for snapshot in snapshots])
     visible = [*zip(snapshots, suffixes, strict=True)][first - 1 : first - 1 + limit]
-    destinations = list(backup_status.get("destinations", {}))
+    destinations = list(backup_status["destinations"])
     offsite = {
         name
-        for name, destination in backup_status.get("destinations", {}).items()
+        for name, destination in backup_status["destinations"].items()
         if destination["offsite"]
     }
     return BackupTable(
@@ -85,7 +85,7 @@ def list_nodes_with_copy(snapshot: RedundancyJson) -> list[str]:
 
 def _build_backup_row(snapshot: RedundancyJson, destinations: list[str], suffix: str) -> BackupRow:
     copies = snapshot["copies"]
-    unread = snapshot.get("unread", ())
+    unread = snapshot["unread"]
     local = min(
         (state for name, state in copies.items() if _is_node_disk_location(name)),
         key=_STATES_BEST_FIRST.index,

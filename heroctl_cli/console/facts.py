@@ -105,9 +105,7 @@ def summarize_newest_backup(
         return SummaryTile("Newest backup", "None confirmed", note, "bad")
     if not snapshots:
         return SummaryTile("Newest backup", "None yet", note, "warn" if next_at else "bad")
-    offsite = [
-        n for n, destination in backups.get("destinations", {}).items() if destination["offsite"]
-    ]
+    offsite = [n for n, destination in backups["destinations"].items() if destination["offsite"]]
     is_late = any(alert["name"] == "backup_overdue" for alert in health.alerts)
     tone: Tone = "bad" if is_late else "ok"
     newest = snapshots[0]
@@ -152,7 +150,7 @@ def summarize_copies(health: Health, backups: BackupStatusJson) -> SummaryTile:
     newest = backups["snapshots"][0]
     shortfalls = backups["lacks"]
     node_names = list_nodes_with_copy(newest)
-    icons = _build_backup_location_icons(newest, backups.get("destinations", {}))
+    icons = _build_backup_location_icons(newest, backups["destinations"])
     if not shortfalls:
         note = "Three copies, two media, one offsite."
         return SummaryTile("Copies", "3-2-1 rule met", note, copies=icons)

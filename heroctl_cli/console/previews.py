@@ -153,7 +153,7 @@ def request_dry_run(client: Client, point: RestorePoint) -> PlanSummary:
     directory = find_temp_dir()
     with wrap_os_errors(directory), TemporaryFile(dir=directory) as archive:
         export = transfers.download_export(client, {"at_ms": point}, archive)
-        if losses := export.get("possible_loss"):
+        if losses := export["possible_loss"]:
             raise RecoveryError(f"the state of this time is not stored: {'; '.join(losses)}")
         size_bytes = archive.tell()
         archive.seek(0)

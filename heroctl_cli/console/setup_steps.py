@@ -77,7 +77,7 @@ def _build_nodes_step(status: StatusJson, health: Health) -> SetupStep:
     names = health.voters.names
     if len(names) < 3:
         text = "With three nodes, one can fail without stopping writes. On each new machine, run:"
-        is_shared = status.get("is_config_shared")
+        is_shared = status["is_config_shared"]
         command = "heroctl join HOST" if is_shared else "heroctl cluster join HOST:PORT"
         return SetupStep("Run three nodes", text, commands=(command,))
     note = summarize_nodes(health).note
@@ -92,7 +92,7 @@ def _build_key_step(health: Health, backups: BackupStatusJson) -> SetupStep:
     text = "Without the key, no backup can be restored."
     if conditions.KEY_NOT_COPIED in health.open_steps:
         return SetupStep(title, f"{text} The alert above has the command.", is_required=True)
-    for key in backups.get("keys", ()):
+    for key in backups["keys"]:
         if key["copied_at"]:
             text = f"Confirmed by {key['by'] or 'an unknown user'}."
             return SetupStep("A copy of the cluster key is stored elsewhere", text, is_done=True)
@@ -104,7 +104,7 @@ def _build_key_step(health: Health, backups: BackupStatusJson) -> SetupStep:
 def _build_destinations_step(
     status: StatusJson, health: Health, backups: BackupStatusJson
 ) -> SetupStep:
-    destinations = backups.get("destinations", {})
+    destinations = backups["destinations"]
     is_on = backups["next_run"] is not None
     if is_on and any(destination["offsite"] for destination in destinations.values()):
         text = f"Backups go to {' and '.join(destinations)}."
@@ -120,7 +120,7 @@ def _build_destinations_step(
 
 
 def _build_channel_step(status: StatusJson) -> SetupStep:
-    if channels := status.get("alert_channels"):
+    if channels := status["alert_channels"]:
         return SetupStep("An alert channel is configured", f"{', '.join(channels)}.", is_done=True)
     where, commands = _describe_config_change(status)
     return SetupStep(
@@ -145,9 +145,9 @@ def _build_restore_test_step(status: StatusJson, health: Health) -> SetupStep | 
 
 def _describe_config_change(status: StatusJson) -> tuple[str, tuple[str, ...]]:
     """Return where this cluster's backup and alert settings are, and how a change takes effect."""
-    if status.get("is_config_shared"):
+    if status["is_config_shared"]:
         commands = ("heroctl config show --shared", "heroctl config share FILE")
         return "to a file with the shared configuration, then share that file", commands
-    if status.get("has_unit", True):
+    if status["has_unit"]:
         return "to server.yaml on every node, then reload it", ("systemctl reload heroctl-server",)
     return "to server.yaml or the arguments of open() on every node, then restart the node", ()

@@ -2,8 +2,7 @@
 
 The cluster stores the record as the secret SET.applied. A record that is too large continues in
 SET.applied.2 and so on. Each part holds as many rows as one transaction can write, and a write
-updates only the parts that list its rows. A row never moves to another part. Older CLI releases
-read only the first part, and reject a set that needs more.
+updates only the parts that list its rows. A row never moves to another part.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ def _plan_rows(
     ):
         try:
             yield from plan(batch)
-        except Invalid as error:  # The keys were once stored, so the node rejects their kind.
+        except Invalid as error:  # The keys were once stored, so this is the previous release.
             raise NotApplied(
                 f"the node is too old to restore the rows of {batch[0].kind}",
                 hint="upgrade every member",

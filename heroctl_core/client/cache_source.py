@@ -33,13 +33,8 @@ class StreamDelay:
     def __init__(self, started_s: float) -> None:
         self._started_s = started_s
 
-    def measure_s(self, elapsed_s: float | None, now_s: float) -> float:
-        """Return the delay of a bookmark that was sent `elapsed_s` after the stream began.
-
-        Nodes up to 0.9.0 do not report that time, so their delay is not counted.
-        """
-        if elapsed_s is None:
-            return 0.0
+    def measure_s(self, elapsed_s: float, now_s: float) -> float:
+        """Return the delay of a bookmark that was sent `elapsed_s` after the stream began."""
         # A bookmark cannot arrive before it was sent.
         latest_start_s = now_s - _CLOCK_RATIO_MAX * elapsed_s
         self._started_s = min(self._started_s, latest_start_s)
@@ -121,7 +116,7 @@ class HttpCacheSource(Generic[T]):
         elif event.name == "bookmark":
             age_s = math.inf if body["age_s"] is None else body["age_s"]
             now_s = seconds_since_boot()
-            sent_s = now_s - delay.measure_s(body.get("elapsed_s"), now_s)
+            sent_s = now_s - delay.measure_s(body["elapsed_s"], now_s)
             contents.advance_to(event.cursor, sent_s - age_s)
             if age_s > MAX_LAG_S and not self._has_new_changes:
                 raise ResponseLost("the node is behind the cluster")

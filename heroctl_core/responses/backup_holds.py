@@ -44,7 +44,7 @@ def iter_backup_holds(status: StatusJson) -> Iterator[BackupHold]:
     elif not status["has_quorum"]:
         is_starting = status["mode"] == "STARTING"
         yield BackupHold("until there is a quorum", _SEE_STATUS, is_routine=is_starting)
-    if status.get("is_rehearsal"):
+    if status["is_rehearsal"]:
         yield BackupHold("in a rehearsal", "do not use this cluster in production")
         return
     if status["fencing"] == "unconfirmed":
@@ -52,8 +52,8 @@ def iter_backup_holds(status: StatusJson) -> Iterator[BackupHold]:
     if status["is_paused"]:
         advice = "after checking the restored state, run: heroctl cluster resume"
         yield BackupHold("while the cluster is paused", advice)
-    for alert in status.get("alerts", ()):
-        if alert.get("name") == "changes_wrong":
+    for alert in status["alerts"]:
+        if alert["name"] == "changes_wrong":
             yield BackupHold("until the alert changes_wrong is resolved", _SEE_STATUS)
             break
 

@@ -182,7 +182,7 @@ def put_policy(
     node: ApiNode, actor: Actor, name: str, expect: int | None, call: ApiCall, *, rules: _Rules
 ) -> WrittenJson:
     """Create or update a policy."""
-    # `snapshot restore-object` marks its documents in `meta`, which older nodes ignore.
+    # `snapshot restore-object` marks its documents in `meta`.
     is_restored = call.body.get("meta") == {"restored": True}
     put = node.acl.policies._restore if is_restored else node.acl.policies.put
     written = put(name, rules, expect=expect, request_id=call.request_id, actor=actor)

@@ -95,7 +95,7 @@ def require_upgraded_members(status: RaftStatus) -> None:
     """Raise NotApplied if a member cannot restore rows. A dry run has no engine that would."""
     if older := list_members_with_older_schema(status, RestoreRow.since_schema):
         raise NotApplied(
-            f"rows cannot be restored while node {min(older)} may run an older release",
+            f"rows cannot be restored while node {min(older)} may run the previous release",
             hint=f"upgrade and start node {min(older)}, or remove it from the cluster",
         )
 

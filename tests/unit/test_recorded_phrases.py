@@ -39,14 +39,6 @@ def test_unknown_route_is_recognized_whatever_the_message_says() -> None:
     assert parse_problem(problem)._unknown_route == "GET /v1/a b"
 
 
-@pytest.mark.parametrize(
-    ("detail", "route"), [("no route GET /v1/a", "GET /v1/a"), ("job a does not exist", None)]
-)
-def test_unknown_route_of_a_released_node_is_recognized(detail: str, route: str | None) -> None:
-    """Nodes up to release 0.6.0 report it only in the message."""
-    assert parse_problem({"reason": "not_found", "detail": detail})._unknown_route == route
-
-
 def test_call_in_a_transaction_on_a_released_node_is_not_applied() -> None:
     """The same request succeeds after the upgrade, so it is not the caller's mistake."""
     detail = "operation 2: action is 'call'; allowed: put, delete, expect"

@@ -148,8 +148,8 @@ def acknowledge_alert(client: Client, request: PageRequest) -> str:
     name = form.get("alert")
     subject = form.get("subject", "")
     seen = form.get("seen")
-    for alert in api.get_status().get("alerts", ()) if seen else ():
-        if (alert["name"], alert["subject"]) == (name, subject) and alert.get("since") != seen:
+    for alert in api.get_status()["alerts"] if seen else ():
+        if (alert["name"], alert["subject"]) == (name, subject) and alert["since"] != seen:
             raise Conflict("nothing was acknowledged, because the alert ended and has begun again")
     api.acknowledge_alerts(name, subject)
     return "Acknowledged."
@@ -176,7 +176,7 @@ def build_overview_page(responses: OverviewResponses, now_ms: int) -> OverviewPa
         alert_count=len(alerts),
         alert_groups=next_steps.group_alerts(alerts),
         warnings=health.warnings,
-        joins=describe_recent_joins(status.get("alerts", ()), now_ms / 1000),
+        joins=describe_recent_joins(status["alerts"], now_ms / 1000),
         lock_pause=describe_lock_pause(status),
         steps=steps,
         is_setup_open=bool(steps_left),
@@ -199,7 +199,7 @@ def _build_overview_summary_tiles(
     backups = responses.backups
     if backups is None:
         return (nodes,)
-    next_test = responses.schedule.get("next_test_at") if responses.schedule else None
+    next_test = responses.schedule["next_test_at"] if responses.schedule else None
     return (
         nodes,
         facts.summarize_newest_backup(responses.status, health, backups, now_ms),
@@ -238,8 +238,8 @@ def _build_member_row(member: MemberJson, status: StatusJson, now_ms: int) -> Me
         member["name"],
         role,
         "–" if lag is None else format_number(lag),
-        format_latency(measured.get("sync_s")),
-        "–" if member["name"] == status["node"] else format_latency(measured.get("rtt_s")),
+        format_latency(measured["sync_s"]),
+        "–" if member["name"] == status["node"] else format_latency(measured["rtt_s"]),
         "–" if ahead_s is None else f"{abs(ahead_s) * 1000:.0f} ms",
         member["version"] or "–",
     )
@@ -263,7 +263,7 @@ def _list_recent_changes(records: Sequence[AuditRecordJson], now_ms: int) -> lis
 def _build_weekly_charts(responses: OverviewResponses, now_ms: int) -> tuple[charts.LineChart, ...]:
     """Build the charts of the last seven days."""
     series = responses.series
-    destinations = responses.backups.get("destinations", {}) if responses.backups else {}
+    destinations = responses.backups["destinations"] if responses.backups else {}
     offsite = [name for name, destination in destinations.items() if destination["offsite"]]
     offsite_lag = [
         entry for entry in series.get(_BACKUP_LAG, ()) if entry["labels"].get("dest") in offsite

@@ -36,11 +36,11 @@ def list_backup_failures(
     if report["next_run"] is None:
         action = (
             "set backup.enabled in the shared configuration: heroctl config share FILE"
-            if status.get("is_config_shared")
+            if status["is_config_shared"]
             else "set backup.enabled in server.yaml and reload the node, or pass backup= to open()"
         )
         holds.append(("automatic backups are off: backup.enabled is false on this node", action))
-    alerts = [each for each in status.get("alerts", ()) if _is_failure(each, report)]
+    alerts = [each for each in status["alerts"] if _is_failure(each, report)]
     failures = [
         *holds,
         *((alert["text"], alert["action"]) for alert in alerts),
@@ -76,7 +76,7 @@ def _iter_destination_errors(report: BackupStatusJson) -> Iterator[str]:
         for name, error in newest["errors"].items():
             if not name.startswith(LOCAL_PREFIX):  # A script may move those files to tape.
                 yield f"the newest snapshot at {name}: {error}"
-    lag = report.get("exposure")
+    lag = report["exposure"]
     for name, destination in lag["destinations"].items() if lag else ():
         if destination["problem"]:
             yield f"continuous backup to {name}: {destination['problem']}"

@@ -127,8 +127,8 @@ def parse_backup_result(run: BackupRunJson) -> BackupResult:
 
 def parse_backup_status(report: BackupStatusJson) -> BackupStatus:
     """Convert the response of GET /v1/backup/status, which must have `failures`."""
-    point = report.get("recovery_point")
-    lag = report.get("exposure")
+    point = report["recovery_point"]
+    lag = report["exposure"]
     lags = lag["destinations"] if lag else {}
     run = report["last_run"]
     test = report["last_test"]
@@ -148,7 +148,7 @@ def parse_backup_status(report: BackupStatusJson) -> BackupStatus:
         last_test_error=test["error"] if test else None,
         damage={
             name: tuple(finding["text"] for finding in findings)
-            for name, findings in report.get("damage", {}).items()
+            for name, findings in report["damage"].items()
         },
         warnings=tuple(iter_status_warnings(report)),
         failures=tuple(f"{each['text']}; {each['action']}" for each in report["failures"]),

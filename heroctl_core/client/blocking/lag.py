@@ -18,7 +18,7 @@ from .connection import EventStream
 
 def _is_late(event: ServerSentEvent) -> bool:
     """Return whether this is a bookmark of a node that may be far behind the cluster."""
-    age_s = event.body.get("age_s", 0) if event.name == "bookmark" else 0
+    age_s = event.body["age_s"] if event.name == "bookmark" else 0
     return age_s is None or age_s > MAX_LAG_S
 
 

@@ -24,6 +24,12 @@ def make_status(*connected: bool, has_quorum: bool = True, **changes: Any) -> An
         "leader": "n1" if has_quorum else None,
         "fencing": "serving",
         "is_paused": False,
+        "is_rehearsal": False,
+        "is_config_shared": False,
+        "has_unit": True,
+        "lock_pause_s": 0,
+        "exposure": None,
+        "alert_channels": [],
         "members": members,
         "alerts": [],
         "warnings": [],
@@ -33,10 +39,16 @@ def make_status(*connected: bool, has_quorum: bool = True, **changes: Any) -> An
     }
 
 
+def make_backup_status(**changes: Any) -> Any:
+    """Return the fields of /v1/backup/status that the console reads, while backups are off."""
+    empty = {"snapshots": [], "destinations": {}, "keys": []}
+    return {**empty, "next_run": None, "exposure": None, **changes}
+
+
 def make_member(name: str, is_connected: bool) -> dict[str, Any]:
     """Return a voter without measurements."""
     return {
-        **dict.fromkeys(("match_index", "lag", "heard_s", "clock_ahead_s")),
+        **dict.fromkeys(("match_index", "lag", "heard_s", "clock_ahead_s", "sync_s", "rtt_s")),
         **dict.fromkeys(("name", "member_id", "address"), name),
         "version": "0.12.0",
         "role": "voter",

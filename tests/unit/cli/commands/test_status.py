@@ -191,14 +191,10 @@ def test_status_and_metrics_show_the_size_and_the_needed_memory(
     assert "heroctl_memory_limit_bytes" not in render_exposition(unknown, {})
 
 
-def test_size_is_unknown_from_an_older_node_or_without_permission(served: ServedNode) -> None:
+def test_size_is_unknown_without_permission(served: ServedNode) -> None:
     status = served.node.status()
     hidden = status.to_json(Actor("reader"))
-    older = status.to_json()
-    del older["state_bytes"], older["state_limit_bytes"]
-    del older["memory_needed_bytes"], older["memory_limit_bytes"]
-    for response in (hidden, older):
-        assert describe_state_size(response) == describe_needed_memory(response) == "unknown"
+    assert describe_state_size(hidden) == describe_needed_memory(hidden) == "unknown"
     assert "heroctl_state_bytes" not in render_exposition(status, {}, Actor("reader"))
 
 

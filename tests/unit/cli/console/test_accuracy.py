@@ -26,7 +26,7 @@ from heroctl_core.server.status import Status
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.samples.backup_history import seed_backups, seed_restore_tests
-from tests.harness.samples.cluster_status import make_status
+from tests.harness.samples.cluster_status import make_backup_status, make_status
 
 NOW_MS = 1_790_000_000_000
 READ_SHOP = {"resource": "*", "name": "shop-*", "actions": ["read", "list"]}
@@ -141,7 +141,7 @@ def test_access_page_names_patterns_and_anonymous_callers(
 
 
 def test_retention_is_not_promised_while_backups_are_off() -> None:
-    found: dict[str, Any] = {"snapshots": [], "next_run": None}
+    found = make_backup_status()
     schedule = {"keeps": {"retention_days": 30}}
     check = DestinationCheck(None, is_current=False, is_due=True)
     page = backups_page.build_backups_page(
@@ -203,7 +203,7 @@ def test_task_that_cannot_run_has_no_next_run(
 
 def test_first_step_counts_members_that_are_down() -> None:
     for status in (make_status(True, True, False), make_status(True, True, True, False, False)):
-        step = setup_steps.build_setup_steps(status, assess_health(status), {"next_run": None})[0]
+        step = setup_steps.build_setup_steps(status, assess_health(status), make_backup_status())[0]
         assert not step.is_done and step.text.endswith("They stop if one more node fails.")
 
 
@@ -212,7 +212,7 @@ def test_backup_without_a_confirmed_copy_is_not_the_newest() -> None:
         {"created_at": "2026-09-21T03:00:00Z", "copies": {"local@n1": "missing"}},
         {"created_at": "2026-09-11T03:00:00Z", "copies": {"local@n1": "ok"}},
     ]
-    backups = {"next_run": None, "snapshots": snapshots}
+    backups = make_backup_status(snapshots=snapshots)
     status = make_status(True)
     tile = facts.summarize_newest_backup(status, assess_health(status), backups, NOW_MS)
     assert tile.value == "10 days old"
@@ -222,7 +222,7 @@ def test_backups_without_a_record_or_a_check_are_not_called_missing() -> None:
     """A restored cluster learns of the stored backups later, and verifies them after that."""
     status = make_status(recovery_point=None)
     health = assess_health(status)
-    backups: Any = {"next_run": None, "snapshots": [], "lacks": ["0 of 3 copies"]}
+    backups = make_backup_status(lacks=["0 of 3 copies"])
     assert facts.summarize_newest_backup(status, health, backups, NOW_MS).value == "Unknown"
     assert facts.summarize_copies(health, backups).value == "Unknown"
     backups["snapshots"] = [{"copies": {"far": "unverified"}, "errors": {}}]

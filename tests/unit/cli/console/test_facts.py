@@ -61,7 +61,13 @@ def test_node_summary_states_how_many_nodes_may_fail(
 def make_snapshot(created_at: str = "2026-12-23T03:00:02Z", **states: str) -> dict[str, Any]:
     """Return a snapshot with a copy on node-1 and the given copies elsewhere."""
     held = {"local@node-1": "ok", **states}
-    return {"name": created_at, "created_at": created_at, "size_bytes": 1, "copies": held}
+    return {
+        "name": created_at,
+        "created_at": created_at,
+        "size_bytes": 1,
+        "copies": held,
+        "unread": [],
+    }
 
 
 @pytest.mark.parametrize(
@@ -176,9 +182,7 @@ def test_alert_is_formatted_as_sentences() -> None:
         "acknowledged": {"by": "ana", "at": "2026-12-23T06:12:00Z"},
     }  # fmt: skip
     away = {**alert, "subject": "node-3", "what": "node-3 has not answered", "cause": ""}
-    older = {key: alert[key] for key in ("severity", "name", "subject")}
-    older |= {"text": "no backup", "action": "make one"}
-    first, second, third = next_steps.build_alert_items([alert, away, older], NOW_MS)
+    first, second = next_steps.build_alert_items([alert, away], NOW_MS)
     assert first.title == "The backup of today 03:00 did not get to near"
     assert first.text == "Access denied. Mend it."
     assert (first.since, first.acknowledgement) == (
@@ -186,7 +190,6 @@ def test_alert_is_formatted_as_sentences() -> None:
         "Acknowledged by ana since 06:12",
     )
     assert second.title == "node-3 has not answered"
-    assert (third.title, third.text, third.commands) == ("No backup", "Make one.", ())
 
 
 @pytest.mark.parametrize(
@@ -200,7 +203,9 @@ def test_reload_command_is_offered_only_under_systemd(
 ) -> None:
     """Nodes in `heroctl dev` and in containers must restart to read a changed server.yaml."""
     status: Any = {**make_status(True, True, True), "restore_tested_at": None, **overrides}
-    step = setup_steps.build_setup_steps(status, assess_health(status), {"next_run": None})[2]
+    step = setup_steps.build_setup_steps(
+        status, assess_health(status), cluster_status.make_backup_status()
+    )[2]
     assert (text in step.text, step.commands[-1:]) == (True, commands)
 
 
@@ -208,7 +213,7 @@ def test_setup_steps_neither_tick_an_offline_node_nor_repeat_the_command_of_an_a
     status: Any = make_status(True, True, False)
     status["alerts"] = [cluster_status.make_alert("key_not_copied")]
     nodes, key, *_ = setup_steps.build_setup_steps(
-        status, assess_health(status), {"next_run": None}
+        status, assess_health(status), cluster_status.make_backup_status()
     )
     assert (nodes.title, nodes.is_done) == ("Bring n3 back", False)
     assert (key.is_required, key.is_done, key.commands) == (True, False, ())

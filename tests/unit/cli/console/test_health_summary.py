@@ -9,11 +9,12 @@ import pytest
 
 from heroctl_cli.cluster.health import assess_health
 from heroctl_cli.console.health_summary import summarize_health
+from heroctl_core.backup.health.recovery_point import RecoveryPoint
 from tests.harness.samples.cluster_status import make_alert, make_status
 
 NOW = datetime(2026, 12, 23, 7, 12, tzinfo=UTC)
 NOW_MS = int(NOW.timestamp() * 1000)
-OFFSITE_POINT = {"seconds": 8, "offsite": True, "at_most": False, "text": ""}
+OFFSITE_POINT = RecoveryPoint(8, is_offsite=True).to_json()
 LOSS = "If the whole site were lost now, you would lose the last 8 seconds of changes"
 NO_MAJORITY = "This node cannot reach a majority of the voters. It has had no quorum since 04:11"
 CRITICAL = make_alert("state_differs")

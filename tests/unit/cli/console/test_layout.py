@@ -28,8 +28,7 @@ def test_menu_offers_exactly_the_pages_that_open(
     token = served.token({"resource": resource, "name": name, "actions": [action]})
     status = served.client(token).get("/v1/status").body
     offered = {link.path for link in build_sidebar(status).links}
-    del status["caller_reads"]  # With a 0.7.0 node, every page is offered.
-    paths = [link.path for link in build_sidebar(status).links]
+    paths = [link.path for link in build_sidebar(served.client().get("/v1/status").body).links]
     with web.serve_console(lambda: Client(served.address, token=token, fail_fast=True)) as link:
         browser = ConsoleBrowser(link)
         browser.log_in()
