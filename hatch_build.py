@@ -36,7 +36,7 @@ COMPILED: Final = (
         for name in (
             *("audit", "command_kinds", "compatibility", "envelope", "events", "isolation"),
             *("machine", "names", "outcome", "points", "requests", "rows", "tables", "validation"),
-            "versions",
+            *("versions", "view"),
         )
     ),
 )

@@ -55,7 +55,7 @@ from .watching.registry import Watches
 from .writes import CommandWriter, document_write
 
 if TYPE_CHECKING:
-    from ..state.machine import View
+    from ..state.view import View
 
 
 class ResourceServices:

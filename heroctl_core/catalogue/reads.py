@@ -29,7 +29,8 @@ from .resources.selectors import can_match_under, matches_all_under
 from .values import check_type as check_type
 
 if TYPE_CHECKING:
-    from ..state.machine import StateMachine, View
+    from ..state.machine import StateMachine
+    from ..state.view import View
 
 Consistency = Literal["linearizable", "stale"]
 Fields = dict[str, Any]

@@ -36,8 +36,9 @@ from ..responses.common import ProblemJson, RefusalJson
 from ..responses.resources import CheckJson, ReadJson, RowDocumentJson
 from ..state.commands import Command, Expectation
 from ..state.extensions import is_application_table
-from ..state.machine import Row, StateMachine, View
+from ..state.machine import StateMachine
 from ..state.outcome import Outcome, Stamp
+from ..state.view import Row, View
 from . import documents, pages, row_operations, series, wire
 from .declaration import operation
 from .node_interface import ApiNode

@@ -18,7 +18,7 @@ from ..responses.common import Base64
 from ..state.commands import Command, RestoreRow
 from ..state.effects import digest_row
 from ..state.extensions import PREFIX
-from ..state.machine import Row, View
+from ..state.view import Row, View
 from ..values.rows import ExtensionRow
 from . import documents
 from .extensions import decode_bytes, get_callable_table

@@ -13,7 +13,7 @@ from ..catalogue.values import check_name
 from ..errors import CommandRejected, NoLeader
 from ..kinds import KINDS
 from ..responses.resources import ValuesJson
-from ..state.machine import View
+from ..state.view import View
 from . import documents
 from .declaration import operation
 from .node_interface import ApiNode

@@ -21,9 +21,9 @@ from typing import Final
 from .. import limits
 from ..base.codec import pack, unpack
 from .extensions import PREFIX, CallStamp, Changes, Refusal, is_application_table
-from .machine import View
 from .table_view import TableView
 from .tables import Table
+from .view import View
 
 # Every member writes a changed copy to its log, and a closing node waits for that.
 DATA_BYTES: Final = 32 * limits.MIB

@@ -20,9 +20,10 @@ from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import Command, PutKeyring, PutSecret
 from heroctl_core.state.envelope import Envelope, encode
-from heroctl_core.state.machine import StateMachine, View
+from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
 from heroctl_core.state.rows import NOT_ARCHIVED
+from heroctl_core.state.view import View
 from tests.harness.example_counts import scale_examples
 from tests.harness.samples.command_strategies import BODIES, NOW_MS, commands
 from tests.harness.samples.notes_extension import make_machine_with_notes

@@ -41,9 +41,10 @@ from heroctl_core.state.cluster_commands import (
 from heroctl_core.state.command_kinds import KINDS, from_operation
 from heroctl_core.state.envelope import SCHEMA, decode
 from heroctl_core.state.invariants import find_violations
-from heroctl_core.state.machine import StateMachine, View
+from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.names import find_name_error
 from heroctl_core.state.outcome import Applied, Outcome, Stamp
+from heroctl_core.state.view import View
 from tests.harness.clock import ManualClock
 from tests.harness.fuzzers.hostile_values import (
     ENCODABLE,

@@ -23,7 +23,7 @@ from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.invariants import find_violations
-from heroctl_core.state.machine import View
+from heroctl_core.state.view import View
 from tests.vectors.corruptions import flip_bit
 from tests.vectors.make import BAD, DAMAGED
 from tests.vectors.vector_parts import (

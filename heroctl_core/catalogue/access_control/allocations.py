@@ -26,7 +26,7 @@ from ..records.milestones import find_milestone
 from .authorization import Actor
 
 if TYPE_CHECKING:
-    from ...state.machine import View
+    from ...state.view import View
 
 
 def check_reserved_setting(actor: Actor, action: str, name: str) -> None:

@@ -19,7 +19,7 @@ from ..reads import call_between_entries
 from .authorization import Actor
 
 if TYPE_CHECKING:
-    from ...state.machine import View
+    from ...state.view import View
     from .tokens import Tokens
 
 _RESET_ROWS: Final = 2  # The first token and its policy.

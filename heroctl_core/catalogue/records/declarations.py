@@ -34,7 +34,8 @@ from .backup_records import (
 from .damage import Damage, parse_damage
 
 if TYPE_CHECKING:
-    from ...state.machine import StateMachine, View
+    from ...state.machine import StateMachine
+    from ...state.view import View
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from .declarations import Record
 from .record_types import Milestone
 
 if TYPE_CHECKING:
-    from ...state.machine import View
+    from ...state.view import View
 
 
 def read_milestone(reader: StateReader, record: Record[Milestone]) -> int:

@@ -20,7 +20,8 @@ from typing import Any, Final
 from ... import limits
 from ...base import codec
 from ...errors import Damaged, UnsupportedVersion
-from ...state.machine import DumpState, Row
+from ...state.machine import DumpState
+from ...state.view import Row
 from ..interface import Generation, Lineage
 
 FORMAT: Final = 2

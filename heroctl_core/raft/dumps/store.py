@@ -23,7 +23,8 @@ from ...base.files import PARTIAL_SUFFIX, fsync_dir, wrap_os_errors, write_all
 from ...base.thread_pool import DaemonThreadPool
 from ...errors import Damaged, FileFault, HeroctlError, NodeFault
 from ...interpreter import trim_heap, yield_gil
-from ...state.machine import StateMachine, View
+from ...state.machine import StateMachine
+from ...state.view import View
 from ..interface import Lineage
 from ..log.entries import Entry
 from ..log.records import DumpRef

@@ -17,9 +17,10 @@ from ...base.files import AtomicFile, fsync_dir, wrap_os_errors
 from ...base.second_core import BackgroundSha256, write_in_background
 from ...errors import Damaged, StateDefect
 from ...interpreter import yield_gil
-from ...state.machine import DumpState, StateMachine, View
+from ...state.machine import DumpState, StateMachine
 from ...state.sharing import share_rows
 from ...state.tables import FINGERPRINT_MASK, sum_row_digests
+from ...state.view import View
 from ..interface import Lineage
 from ..log.records import DumpRef
 from ..log.segments import CORRUPTION_HINT

@@ -38,10 +38,11 @@ from ...raft.interface import Generation
 from ...raft.log.entry_log import RaftLog
 from ...raft.members.membership import Configuration, MemberSpec
 from ...state.extensions import SHARED_CONFIG
-from ...state.machine import DumpState, View
+from ...state.machine import DumpState
 from ...state.shared_config import SHARED_CONFIG_KEY
 from ...state.sharing import share_table
 from ...state.tables import STAGED
+from ...state.view import View
 from ..facts import TargetFacts
 from ..planning.content import replace_shared_config
 from ..planning.copies import is_copy

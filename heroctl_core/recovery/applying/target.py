@@ -16,7 +16,8 @@ from ...crypto.keys import BackupKey
 from ...errors import HeroctlError
 from ...raft.datadir.checks import Receipt
 from ...state.audit import Audit
-from ...state.machine import DumpState, View
+from ...state.machine import DumpState
+from ...state.view import View
 
 if TYPE_CHECKING:  # The API server imports this module, and must not load the restore planner.
     from ...snapshot.manifest import MadeOf

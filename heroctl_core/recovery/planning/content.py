@@ -23,7 +23,7 @@ from ...snapshot.diff import DiffSide, UndecodableValue, decode_user_fields
 from ...snapshot.manifest import DIGESTS
 from ...state.audit import Audit
 from ...state.extensions import SHARED_CONFIG, is_application_table
-from ...state.machine import DumpState, Row, StateMachine, View
+from ...state.machine import DumpState, StateMachine
 from ...state.metrics import block_start_ms
 from ...state.permissions import TOKEN_PREFIX
 from ...state.requests import RequestTable
@@ -35,6 +35,7 @@ from ...state.sharing import share_rows
 from ...state.table_view import Part, TableView
 from ...state.tables import FINGERPRINT_MASK, STAGED, row_digest, sum_row_digests
 from ...state.versions import HISTORY
+from ...state.view import Row, View
 from ..facts import METRICS, ROW_OUTCOMES, Loss
 
 _TIMESTAMP_FIELDS: Final = ("created_ms", "modified_ms", "state_ms", "status_ms")

@@ -18,7 +18,7 @@ from ...state.shared_config import SHARED_CONFIG_KEY
 
 if TYPE_CHECKING:
     from ...crypto.keys import BackupKey
-    from ...state.machine import View
+    from ...state.view import View
     from .plan import RestorePlan
 
 

@@ -23,8 +23,8 @@ from ...catalogue.records.record_types import (
     ReplacedTimelines,
     RestoreOrigin,
 )
-from ...state.machine import View
 from ...state.rows import BACKUPS
+from ...state.view import View
 from ...values.timeline_ids import format_timeline_id, shorten_id
 from .copies import is_copy
 from .plan import RestorePlan

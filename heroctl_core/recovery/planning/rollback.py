@@ -12,7 +12,7 @@ from ...crypto.keys import BackupKey
 from ...errors import ArchiveError, ConfigError, HeroctlError
 from ...snapshot.archive import open_archive, outline
 from ...snapshot.manifest import ManifestHeader
-from ...state.machine import View
+from ...state.view import View
 from ...values.timeline_ids import list_ancestry, shorten_id
 from ..facts import StoredEnds
 from ..shared_config import read_archived_shared_config

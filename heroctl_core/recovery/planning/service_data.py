@@ -8,7 +8,7 @@ from ...base.clock import rfc3339
 from ...raft.datadir.data_marker import DataMarker
 from ...state import saved_copy
 from ...state.extensions import PREFIX, is_application_table
-from ...state.machine import View
+from ...state.view import View
 
 
 def describe_service_data(

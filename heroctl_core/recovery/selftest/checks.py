@@ -23,8 +23,9 @@ from ...snapshot.manifest import DIGESTS
 from ...state.acl import has_bootstrap_token
 from ...state.extensions import SHARED_CONFIG, is_application_table
 from ...state.invariants import find_table_violations
-from ...state.machine import StateMachine, View
+from ...state.machine import StateMachine
 from ...state.secrets import list_ciphertexts
+from ...state.view import View
 from ..planning.content import load_view, open_diff_side
 
 _MAX_REPORTED_ERRORS: Final = 3

@@ -18,7 +18,7 @@ from heroctl_core.recovery.source.replay import rebuild_archive
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.change_segment import ChangeSegment, decode_segment
 from heroctl_core.state.events import TABLES_NOT_JOURNALED
-from heroctl_core.state.machine import View
+from heroctl_core.state.view import View
 from tests.harness.backups.backed_up import BackedUp
 from tests.harness.in_memory.memory_node import KEY
 

@@ -23,10 +23,10 @@ from heroctl_core.state.acl_commands import DeleteToken, PutPolicy, PutToken
 from heroctl_core.state.backups import RESTORED
 from heroctl_core.state.commands import Command, DeleteJob, PutJob, PutKeyring, PutSecret
 from heroctl_core.state.envelope import Envelope, encode
-from heroctl_core.state.machine import View
 from heroctl_core.state.permissions import TOKEN_PREFIX
 from heroctl_core.state.rows import BACKUPS
 from heroctl_core.state.secrets import KEYRING_KEY
+from heroctl_core.state.view import View
 from tests.harness.clock import ManualClock
 
 CLUSTER = "prod"

@@ -19,8 +19,8 @@ from typing import Final
 
 from heroctl_core.state import saved_copy
 from heroctl_core.state.extensions import PREFIX
-from heroctl_core.state.machine import View
 from heroctl_core.state.table_view import TableView
+from heroctl_core.state.view import View
 
 DISK: Final = "disk"
 MEMORY: Final = "memory"

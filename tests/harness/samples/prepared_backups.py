@@ -27,10 +27,11 @@ from heroctl_core.state.commands import (
     PutSecret,
 )
 from heroctl_core.state.envelope import Envelope, encode
-from heroctl_core.state.machine import Row, StateMachine
+from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
 from heroctl_core.state.secrets import KEYRING_KEY
 from heroctl_core.state.tables import Table
+from heroctl_core.state.view import Row
 
 # Years ago, because the age of a backup must not affect the checks.
 SAVED_MS: Final = 1_700_000_000_000

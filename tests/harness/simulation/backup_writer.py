@@ -34,8 +34,9 @@ from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import PutNode
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.journal import Journal
-from heroctl_core.state.machine import StateMachine, View
+from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
+from heroctl_core.state.view import View
 from heroctl_core.values.backups import ClusterPosition
 from heroctl_core.values.timeline_ids import Lineage, format_timeline_id
 

@@ -23,9 +23,9 @@ from heroctl_core.state.cluster_commands import CommitRestore, StageRows
 from heroctl_core.state.commands import Command
 from heroctl_core.state.envelope import SCHEMA, Envelope, encode
 from heroctl_core.state.lock_commands import DropLocks, TakeLock
-from heroctl_core.state.machine import View
 from heroctl_core.state.outcome import Applied, Outcome
 from heroctl_core.state.rows import LOCKS
+from heroctl_core.state.view import View
 
 from .host import Host
 from .invariants import Violation

@@ -24,8 +24,8 @@ from typing import Final
 from heroctl_core import ControlPlane
 from heroctl_core.base.codec import unpack
 from heroctl_core.recovery.source.target_time import parse_target_time
-from heroctl_core.state.machine import View
 from heroctl_core.state.permissions import TOKEN_PREFIX
+from heroctl_core.state.view import View
 
 from .site import SimulatedSite
 

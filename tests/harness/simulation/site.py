@@ -52,7 +52,7 @@ from heroctl_core.raft.network import callers
 from heroctl_core.raft.network.transport import Transport
 from heroctl_core.state.commands import Command
 from heroctl_core.state.envelope import Envelope, encode
-from heroctl_core.state.machine import View
+from heroctl_core.state.view import View
 from heroctl_core.values.alerts import Alert
 
 from ..in_memory.memory_storage import MemoryStorage

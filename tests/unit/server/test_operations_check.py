@@ -10,7 +10,7 @@ import pytest
 from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import HeroctlError
 from heroctl_core.server import operations
-from heroctl_core.state.machine import Row, View
+from heroctl_core.state.view import Row, View
 from tests.harness.in_memory.memory_node import ServedNode
 
 PUTS: list[dict[str, Any]] = [

@@ -11,9 +11,10 @@ from heroctl_core.errors import StateDefect
 from heroctl_core.state.commands import CallExtension
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.extensions import CallStamp, Extension, Refusal
-from heroctl_core.state.machine import StateMachine, View
+from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 from heroctl_core.state.table_view import TableView
+from heroctl_core.state.view import View
 
 NOW_MS = 1_700_000_000_000
 

@@ -20,8 +20,9 @@ from heroctl_core.state.commands import (
 )
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.invariants import find_violations
-from heroctl_core.state.machine import StateMachine, View
+from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Stamp
+from heroctl_core.state.view import View
 
 NOW_MS = 1_700_000_000_000
 SPEC = {"host": "shop.example.org", "path": "/", "job": "web", "port": 8080, "tls": True}

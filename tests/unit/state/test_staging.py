@@ -22,10 +22,11 @@ from heroctl_core.state.commands import AppendMetrics, PutJob, PutKeyring
 from heroctl_core.state.envelope import VERSION, Envelope, encode
 from heroctl_core.state.extensions import Extension
 from heroctl_core.state.invariants import find_violations
-from heroctl_core.state.machine import StateMachine, View
+from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
 from heroctl_core.state.rows import BACKUPS
 from heroctl_core.state.staging import ABANDONED_MS, collect_user_data_fingerprints
+from heroctl_core.state.view import View
 
 T0 = 1_780_000_000_000
 RULE = {"resource": "job", "name": "*", "actions": ["read"], "effect": "allow"}
