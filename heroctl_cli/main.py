@@ -269,9 +269,6 @@ def convert_click_error(error: click.ClickException) -> UsageError:
     """Convert a click error to a UsageError that lists allowed values and has a hint."""
     context: click.Context | None = getattr(error, "ctx", None)
     message = error.format_message()
-    if isinstance(error, click.NoSuchOption):  # Older versions of click word this differently.
-        name = error.option_name
-        message = message.replace(f"option: {name}", f"option {name!r}.", 1)
     if context is None:
         return UsageError(_normalize_click_message(message))
     path = context.command_path

@@ -116,7 +116,7 @@ def split_failure(failure: AttemptFailure, count: int) -> list[AttemptResult]:
     """Return the result of each of the `count` writes of a batch that failed as a whole.
 
     After a refusal, each write is sent alone, because the cause may be another write, the size of
-    the batch, or a node or proxy that does not know the route.
+    the batch, or a proxy that does not know the route.
     """
     if isinstance(failure, HeroctlError):
         if isinstance(failure, NotApplied) or failure.http_status >= 500:

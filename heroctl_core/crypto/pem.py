@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Iterable
 from pathlib import Path
@@ -17,8 +16,6 @@ CERTIFICATE: Final = "CERTIFICATE"
 PRIVATE_KEY: Final = "PRIVATE KEY"
 _NOUNS: Final = {CERTIFICATE: "certificate", PRIVATE_KEY: "private key"}
 _BEGIN: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----")
-_DER_SEQUENCE: Final = b"\x30"
-_UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 CERTIFICATE_SCHEME: Final = "heroctl://"
 # The name of a derived CA is this prefix and the key id. No cluster name contains a space, so it
 # differs from the name of every CA that `heroctl tls init` creates.
@@ -80,15 +77,13 @@ def diagnose_pem(data: bytes, expected_label: str) -> str | None:
     """
     if not data.strip():
         return "is empty"
-    if data.startswith(_UTF16_MARKS):
-        return "is UTF-16: save it as UTF-8"
-    if data.startswith(_DER_SEQUENCE):
-        command = f"openssl {_OPENSSL_COMMANDS[expected_label]} -inform der -in FILE"
-        return f"is DER, not PEM: convert it with {command}"
     kinds = [label.decode() for label in _BEGIN.findall(data)]
+    if not kinds:
+        command = f"openssl {_OPENSSL_COMMANDS[expected_label]} -inform der -in FILE"
+        return f"is not PEM in UTF-8: save it so, or if it is DER, convert it with {command}"
     if expected_label == PRIVATE_KEY and b"ENCRYPTED" in data:
         return "has a passphrase, which is not supported: remove it with openssl pkey -in FILE"
-    if kinds and not any(kind.endswith(expected_label) for kind in kinds):
+    if not any(kind.endswith(expected_label) for kind in kinds):
         return f"contains a {kinds[0].lower()} instead of a {_NOUNS[expected_label]}"
     return None
 

@@ -1,4 +1,4 @@
-"""Codes decide for this release, and the wording of messages only for released nodes."""
+"""Codes decide for this release, and the wording of messages only where there is no code."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ def make_status(*connected: bool, has_quorum: bool = True, **changes: Any) -> An
 
 def make_backup_status(**changes: Any) -> Any:
     """Return the fields of /v1/backup/status that the console reads, while backups are off."""
-    empty = {"snapshots": [], "destinations": {}, "keys": []}
+    empty: dict[str, Any] = {"snapshots": [], "destinations": {}, "keys": []}
     return {**empty, "next_run": None, "exposure": None, **changes}
 
 

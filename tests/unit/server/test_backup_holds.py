@@ -12,6 +12,8 @@ HEALTHY = {
     "has_quorum": True,
     "mode": "NORMAL",
     "is_paused": False,
+    "is_rehearsal": False,
+    "alerts": [],
     "warnings": [],
 }
 READ_ONLY = {"has_quorum": False, "mode": "READ_ONLY"}

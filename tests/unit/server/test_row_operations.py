@@ -161,7 +161,7 @@ def test_check_reports_a_member_of_the_previous_release(
     status = replace(raft.status(), _schemas=(("old", PREVIOUS_RELEASE_SCHEMA),))
     monkeypatch.setattr(raft, "status", lambda: status)
     [problem] = send(client, "check", put("acme"))["items"]
-    assert problem["status"] == 503 and "node old may run an older release" in problem["detail"]
+    assert problem["status"] == 503 and "node old may run the previous release" in problem["detail"]
 
 
 def test_full_state_refuses_only_rows_that_grow_it(served: ServedNode, client: Client) -> None:

@@ -49,7 +49,7 @@ def test_global_options_may_precede_the_command(
     assert cli("--context", "shop", "-o", "json", "job", "list") == behind
     assert cli("--context=shop", "--output=json", "job", "list") == behind
     refused = cli("--context", "shop", "key", "generate", tmp_path / "key")
-    assert refused.code == 2 and "no such option '--context'" in refused.err
+    assert refused.code == 2 and re.search("no such option:? '?--context", refused.err)
     middle = cli("job", "--context", "shop", "list")
     assert (
         middle.code == 2

@@ -197,7 +197,7 @@ def test_restarts_count_until_the_replica_has_stayed_ready(cli: Cli, fleet: Simu
     "seen_s",
     [
         pytest.param([50, 50.2, 49.9, 50, 52, 52], id="jitter"),
-        pytest.param([50, 50, 60, 60], id="agent of 0.7.0"),
+        pytest.param([50, 50, 60, 60], id="slow heartbeats"),
         pytest.param([50, 50.6, 51.2, 51.8], id="frequent reports"),
         pytest.param([50, 53, 50, 52, 52], id="delayed read"),
         pytest.param([50, 3650, 3650, 3650, 3652, 3652], id="clock set forward"),
