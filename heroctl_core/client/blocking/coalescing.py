@@ -42,7 +42,7 @@ FULL_BATCH_WRITES: Final = 32
 # or the batches would shrink when it most needs large ones.
 MAX_WAIT_S: Final = 0.025
 DEADLINE_TOLERANCE_S: Final = 0.05  # An attempt may end this much before or after its deadline.
-SINGLES_PERIOD_S: Final = 10.0  # A node that refused a batch may have been upgraded after this.
+SINGLES_PERIOD_S: Final = 10.0  # A proxy that refused a batch may accept one after this.
 _WORKER_GRACE_S: Final = 1.0  # The worker ends each attempt in time, with a more precise error.
 
 
