@@ -248,9 +248,7 @@ BAD: tuple[Case, ...] = (
 def main() -> None:
     """Write the archives that do not exist yet."""
     made = {FOLDER / f"good-{what}.tar.gz": make for what, make in GOOD.items()}
-    made |= {
-        directory / case.file_name: case.make for case in BAD for directory in (FOLDER, DAMAGED)
-    }
+    made |= {DAMAGED / case.file_name: case.make for case in BAD}
     for path, make in made.items():
         if not path.exists() or "--again" in sys.argv:
             path.write_bytes(make())

@@ -48,7 +48,7 @@ def test_secrets_open_with_only_archive_and_backup_key() -> None:
 @pytest.mark.parametrize("case", BAD, ids=lambda case: case.file_name)
 def test_damaged_archive_is_refused_at_its_stage(case: Case) -> None:
     kind = getattr(errors, case.error)
-    path = FOLDER / case.file_name
+    path = DAMAGED / case.file_name
     if case.stage in OUTSIDE:
         with pytest.raises(errors.ArchiveError) as caught:
             open_archive(path, [KEY])
@@ -65,7 +65,7 @@ def test_damaged_archive_is_refused_at_its_stage(case: Case) -> None:
 def test_damaged_archive_yields_no_record(case: Case) -> None:
     with pytest.raises(errors.ArchiveError):
         for section in ("keyring", "jobs", "secrets", "digests"):
-            with open_archive(FOLDER / case.file_name, [KEY]) as archive:
+            with open_archive(DAMAGED / case.file_name, [KEY]) as archive:
                 next(archive.records(section))
                 pytest.fail("a record came out")
 
@@ -80,7 +80,7 @@ def test_regenerated_archive_fails_like_committed_one(case: Case, tmp_path: Path
 
 
 def test_every_file_has_a_case() -> None:
-    named = {f"good-{what}.tar.gz" for what in GOOD} | {case.file_name for case in BAD}
+    named = {f"good-{what}.tar.gz" for what in GOOD}
     assert {path.name for path in FOLDER.glob("*.tar.gz")} == named
     assert {path.name for path in DAMAGED.iterdir()} == {case.file_name for case in BAD}
     assert {case.stage for case in BAD} == set(STAGES)

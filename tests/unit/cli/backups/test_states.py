@@ -329,7 +329,8 @@ def test_latest_skips_an_archive_with_a_forged_seal(
     config = tmp_path / "server.yaml"
     key.write_bytes(b64encode(sha256(b"the public key of the test vectors").digest()))
     entries = []
-    for place, vector in (("near", "seal-of-another-key.Damaged"), ("far", "good-encrypted")):
+    forged = "damaged/seal-of-another-key.Damaged"
+    for place, vector in (("near", forged), ("far", "good-encrypted")):
         (folder := tmp_path / place).mkdir()
         found = outline(path := VECTORS / f"{vector}.tar.gz")
         DirectoryStorage(place, folder).put(

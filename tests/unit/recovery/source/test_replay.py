@@ -114,7 +114,7 @@ def test_foreign_or_misnamed_segment_is_not_applied(place: ReplaySite) -> None:
 
 
 def test_bad_snapshot_is_detected_before_replay(tmp_path: Path) -> None:
-    bad = VECTORS / "digests-other-row.Damaged.tar.gz"
+    bad = VECTORS / "damaged" / "digests-other-row.Damaged.tar.gz"
     key = BackupKey(sha256(b"the public key of the test vectors").digest())
     with pytest.raises(Damaged, match="fingerprint"):
         rebuild_archive(
