@@ -19,13 +19,11 @@ from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.stream import CHUNK_BYTES
 from heroctl_core.errors import ArchiveError
 from heroctl_core.node.restores.offline import LocalSettings, open_restore
-from heroctl_core.raft.datadir.directory import DataDirectory
-from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.invariants import find_violations
-from heroctl_core.state.view import View
 from tests.vectors.corruptions import flip_bit
 from tests.vectors.make import BAD, DAMAGED
+from tests.vectors.release_files import read_stored_view
 from tests.vectors.vector_parts import (
     HEADER,
     KEY,
@@ -66,18 +64,6 @@ def restore(data: bytes | Path, data_dir: Path) -> ArchiveError | None:
 def read_expected(name: str) -> dict[str, Any]:
     """Return what a release recorded about the state that it saved."""
     return dict(json.loads((RELEASES / f"{name}.json").read_text(encoding="utf-8")))
-
-
-def read_state(data_dir: Path) -> View:
-    """Return the state that a node would start with."""
-    folder = DataDirectory.open_existing(data_dir)
-    try:
-        assert folder.header is not None
-        generation = folder.generation_directory
-        header = folder.header
-        return read_stored_state(generation, header, include_uncommitted=True).machine.view()
-    finally:
-        folder.close()
 
 
 def hash_tree(folder: Path) -> dict[str, tuple[int, str]]:
@@ -124,7 +110,7 @@ def with_member(name: str, content: bytes) -> Iterator[bytes]:
 @pytest.mark.parametrize("name", sorted(path.stem for path in RELEASES.glob("*.json")))
 def test_snapshot_of_each_release_restores_completely(name: str, tmp_path: Path) -> None:
     assert restore(RELEASES / f"{name}.tar.gz", tmp_path / "data") is None
-    view = read_state(tmp_path / "data")
+    view = read_stored_view(tmp_path / "data")
     expected = read_expected(name)
     found = {kind: view.fingerprint(kind).to_bytes(32).hex() for kind in expected["fingerprints"]}
     assert found == expected["fingerprints"]
@@ -149,7 +135,7 @@ def test_undamaged_and_repacked_archives_restore(data_dir: Path, tmp_path: Path)
         copy = tmp_path / str(number) / "data"
         copytree(data_dir, copy)
         assert restore(data, copy) is None
-        assert read_state(copy).get("jobs", "mine") is None
+        assert read_stored_view(copy).get("jobs", "mine") is None
 
 
 @pytest.mark.process
