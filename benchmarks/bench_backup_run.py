@@ -24,10 +24,9 @@ from benchmarks.helpers.scale import scale
 from heroctl_core import Client, generate_key_file
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.polling import wait
-from tests.harness.releases import RELEASES
+from tests.harness.releases import LATEST
 from tests.harness.servers.s3_server import S3Server, make_storage_settings, s3_server
 
-RELEASE: Final = [*RELEASES][-1]
 ROW_BYTES: Final = 10_000
 BATCH_ROWS: Final = 50
 BATCHES: Final = scale(200, small=2)
@@ -35,10 +34,10 @@ ROUNDS: Final = scale(15, small=1)
 SETTLE_S: Final = scale(1.0, small=0.0)  # Retention follows each backup.
 LINES: Final = (
     Line("embedded_s", "embedded, median", "s"),
-    Line("embedded_baseline_s", f"  release {RELEASE}", "s"),
+    Line("embedded_baseline_s", f"  release {LATEST}", "s"),
     Line("embedded_ratio", "  relative to it", "times"),
     Line("server_s", "as a server, median", "s"),
-    Line("server_baseline_s", f"  release {RELEASE}", "s"),
+    Line("server_baseline_s", f"  release {LATEST}", "s"),
     Line("server_ratio", "  relative to it", "times"),
 )
 _SERVICE: Final = """
@@ -55,7 +54,7 @@ _COMMANDS: Final = {
 
 def main(as_json: bool) -> int:
     """Print the medians of both versions."""
-    environments = [dict(os.environ), install_baseline(RELEASE) or {}]
+    environments = [dict(os.environ), install_baseline(LATEST) or {}]
     figures = {}
     for kind in _COMMANDS:
         ours_s, theirs_s = _compare(kind, environments)

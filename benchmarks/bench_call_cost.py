@@ -19,7 +19,7 @@ from benchmarks.helpers.call_program import MODES, ROW_TYPES
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
 from benchmarks.helpers.wheels import build_environment
-from tests.harness.releases import RELEASES
+from tests.harness.releases import LATEST
 
 ROUNDS: Final = scale(41, small=1)
 WORKLOADS: Final = [f"{mode} {row_type}" for mode in MODES for row_type in ROW_TYPES]
@@ -35,8 +35,7 @@ LINES: Final = [
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the benchmark's options."""
-    latest = [*RELEASES][-1]
-    parser.add_argument("--baseline", choices=[latest], default=latest, help="the other release")
+    parser.add_argument("--baseline", choices=[LATEST], default=LATEST, help="the other release")
 
 
 def main(as_json: bool, baseline: str) -> int:

@@ -2,7 +2,7 @@
 
 The leader of three nodes is killed with SIGKILL. A writer alternates between the other two, with a
 0.1 s timeout per attempt. etcd runs with the same election timeout, and both use peer TLS. A
-requested leader transfer is measured for HeroCtl only. With `--baseline`, earlier releases are
+requested leader transfer is measured for HeroCtl only. With `--baseline`, the latest release is
 measured too, as pure Python, in alternating rounds.
 """
 
@@ -21,12 +21,12 @@ from statistics import median
 from typing import Any, Final
 
 from benchmarks.helpers import etcd
-from benchmarks.helpers.baseline import ensure_release_installed
+from benchmarks.helpers.baseline import add_baseline_argument, ensure_release_installed
 from benchmarks.helpers.cluster import Serving, serving
 from benchmarks.helpers.report import Line, show
 from heroctl_core import Client
 from heroctl_core.errors import HeroctlError
-from tests.harness.releases import RELEASES
+from tests.harness.releases import LATEST
 
 _ROUNDS: Final = 15  # Election timers are random, so the median of a few rounds varies widely.
 _TRY_S: Final = 0.1
@@ -38,32 +38,30 @@ LINES: Final = (
     Line("ours_1000_worst_s", "  worst case", "s"),
     Line("etcd_1000_s", "  etcd", "s"),
     Line("ratio_1000", "  ratio to etcd", "", at_most=1.0),
-    *(Line(f"{version}_1000_s", f"  release {version}", "s") for version in RELEASES),
+    Line(f"{LATEST}_1000_s", f"  release {LATEST}", "s"),
     Line("ours_300_s", "election timeout 300 ms", "s", at_most=0.6),
     Line("ours_300_worst_s", "  worst case", "s"),
     Line("etcd_300_s", "  etcd", "s"),
     Line("ratio_300", "  ratio to etcd", "", at_most=1.0),
-    *(Line(f"{version}_300_s", f"  release {version}", "s") for version in RELEASES),
+    Line(f"{LATEST}_300_s", f"  release {LATEST}", "s"),
     Line("transfer_s", "leader transfer by command, over HTTP", "s"),
 )
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the options of `main`."""
-    parser.add_argument(
-        "--baseline", nargs="+", choices=RELEASES, default=(), help="also measure these releases"
-    )
+    add_baseline_argument(parser)
     parser.add_argument("--rounds", type=int, default=_ROUNDS, help="failovers of each system")
     parser.add_argument(
         "--timeouts-ms", nargs="+", type=int, choices=_TIMEOUTS_MS, default=_TIMEOUTS_MS
     )
 
 
-def main(as_json: bool, *, baseline: Sequence[str], rounds: int, timeouts_ms: Sequence[int]) -> int:
+def main(as_json: bool, *, baseline: str | None, rounds: int, timeouts_ms: Sequence[int]) -> int:
     """Print the medians and the worst cases."""
     notes = [etcd.describe_version()]
     figures: dict[str, float] = {}
-    releases = {v: ensure_release_installed(v, is_pure=True) for v in baseline}
+    releases = {baseline: ensure_release_installed(baseline, is_pure=True)} if baseline else {}
     for election_ms in timeouts_ms:
         figures |= _measure_failover(releases, election_ms, rounds)
     return show((__doc__ or "").partition("\n")[0], LINES, figures, as_json=as_json, notes=notes)

@@ -44,6 +44,7 @@ from benchmarks.helpers.scale import scale
 from heroctl_core.backup.naming.names import parse_archive_name
 from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
+from tests.harness.releases import LATEST
 from tests.harness.servers.minio_server import run_minio
 
 Figures = dict[str, float]
@@ -139,7 +140,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--deploys", type=int, default=10, help="in the new bucket; from 4 on, one is broken"
     )
     parser.add_argument("--only", nargs="+", choices=_BUCKETS, default=_BUCKETS, help="buckets")
-    parser.add_argument("--release", choices=["0.10.0"], help="deploy this instead of the checkout")
+    parser.add_argument("--release", choices=[LATEST], help="deploy this instead of the checkout")
 
 
 def main(as_json: bool, *, deploys: int, only: Sequence[str], release: str | None) -> int:

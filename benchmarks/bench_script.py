@@ -1,4 +1,4 @@
-"""How long a script takes that opens, writes and closes, compared with release 0.11.0.
+"""How long a script takes that opens, writes and closes, compared with the latest release.
 
 Each run is a new process, with backups in MinIO behind 50 ms of latency. The two versions take
 turns, and every run of a case starts with the same disk and bucket. A run lasts from the start of
@@ -30,8 +30,8 @@ from benchmarks.helpers.deploy_history import DeployHistory
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
 from benchmarks.helpers.script_runs import ScriptMachine, ScriptRun, open_script_machine
+from tests.harness.releases import LATEST
 
-RELEASE: Final = "0.11.0"
 _RETENTION_DAYS: Final = 30
 _EXPIRED_SNAPSHOTS: Final = scale(60, small=2)
 _EXPIRED_SEGMENTS: Final = scale(300, small=3)
@@ -107,16 +107,16 @@ def _list_lines(case: _Case) -> Iterator[Line]:
     label = case.name.replace("_", ", ").replace("daily", "no continuous backup")
     lines = [
         Line("run_s", f"{label}: whole run", "s"),
-        Line("run_baseline_s", f"  release {RELEASE}", "s"),
+        Line("run_baseline_s", f"  release {LATEST}", "s"),
         Line("run_ratio", "  relative to it", "times", at_most=case.ratio_max),
         Line("close_s", "  close()", "s"),
-        Line("close_baseline_s", f"    release {RELEASE}", "s"),
+        Line("close_baseline_s", f"    release {LATEST}", "s"),
         Line("close_max_s", "  close(), slowest", "s", at_most=8),
     ]
     if not case.falls_silent:
         lines += [
             Line("requests", "  requests", "requests"),
-            Line("requests_baseline", f"    release {RELEASE}", "requests"),
+            Line("requests_baseline", f"    release {LATEST}", "requests"),
             Line("stored", "  snapshots stored", "objects"),
             Line("deleted_snapshots", "  snapshots deleted", "objects"),
             Line("deleted_segments", "  change segments deleted", "objects"),
@@ -136,7 +136,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def main(as_json: bool, *, only: Sequence[str] | None, large: bool) -> int:
     """Print the medians of both versions in each case, and the warnings of this checkout."""
-    release = install_baseline(RELEASE) or {}
+    release = install_baseline(LATEST) or {}
     usual = [case.name for past in _PASTS for case in past.cases if large or not past.is_large]
     figures: Figures = {}
     notes = []

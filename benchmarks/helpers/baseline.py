@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from benchmarks.helpers.wheels import WHEELS, build_environment, ensure_installed
-from tests.harness.releases import LATEST, RELEASES, unpack_release
+from tests.harness.releases import LATEST, unpack_release
 
 T = TypeVar("T")
 Environment = dict[str, str]
@@ -21,9 +21,8 @@ BASELINE_ROUNDS: Final = 5
 
 
 def add_baseline_argument(parser: argparse.ArgumentParser) -> None:
-    """Declare `--baseline`. The benchmarks use private names, so older releases do not work."""
-    versions = [*RELEASES][[*RELEASES.values()].index(LATEST) :]
-    parser.add_argument("--baseline", choices=versions, help="also measure this release")
+    """Declare `--baseline`."""
+    parser.add_argument("--baseline", choices=[LATEST], help="also measure this release")
 
 
 def install_baseline(version: str | None) -> Environment | None:
@@ -35,9 +34,10 @@ def install_baseline(version: str | None) -> Environment | None:
 
 def ensure_release_installed(version: str, *, is_pure: bool = False) -> Path:
     """Return a directory with the wheel of a release."""
+    assert version == LATEST
     name = f"{version}-pure" if is_pure else version
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
-        unpack_release(RELEASES[version], Path(directory))
+        unpack_release(Path(directory))
         return ensure_installed(Path(directory), WHEELS / name, is_pure=is_pure)
 
 

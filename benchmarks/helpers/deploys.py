@@ -26,7 +26,7 @@ from tests.harness.polling import wait
 
 PREFIX: Final = "service/"
 _PROGRAM: Final = Path(__file__).with_name("redeployed_service.py")
-_TIMEOUT_S: Final = 900  # This covers a start of 0.10.0 with a year of deploys.
+_TIMEOUT_S: Final = 900  # This covers a start with a year of deploys.
 _QUIET_S: Final = 3.0
 
 Events = Mapping[str, Sequence[str]]

@@ -29,7 +29,7 @@ class Shop:
 
     @cached_property
     def hooks(self) -> heroctl_core.SnapshotHooks:
-        """The extension to pass to `open`. The rest of the class also runs with release 0.11.0."""
+        """The extension to pass to `open`."""
         flags = {"on_disk": True}
         if hasattr(heroctl_core.SnapshotHooks, "sqlite"):  # Release 0.12.0 has neither.
             flags["same_on_every_member"] = True

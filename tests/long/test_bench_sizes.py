@@ -9,7 +9,7 @@ import sys
 
 from benchmarks.helpers import etcd
 from tests.harness.paths import ROOT
-from tests.harness.releases import RELEASES
+from tests.harness.releases import LATEST
 
 OPERATIONS = ("start", "follower", "snapshot", "test", "online", "offline")
 
@@ -27,8 +27,7 @@ def run_benchmark(*options: str) -> dict[str, dict[str, float]]:
 
 
 def test_baseline_has_a_ratio_without_a_goal_for_each_figure() -> None:
-    latest = [*RELEASES][-1]
-    figures = run_benchmark("--rows", "large", "--mb", "5", "--baseline", latest, "--rounds", "1")
+    figures = run_benchmark("--rows", "large", "--mb", "5", "--baseline", LATEST, "--rounds", "1")
     keys = [f"{name}_{unit}" for name in OPERATIONS[2:] for unit in ("s", "mb")]
     for key in (*keys, "writes_p99_ms"):
         ours = figures[f"large_5_{key}"]["value"]

@@ -20,9 +20,7 @@ from benchmarks.helpers import wheels
 from benchmarks.helpers.scale import SMALL_NOTE, SMALL_VARIABLE
 from tests.harness.checkouts import commit, make_checkout
 from tests.harness.paths import ROOT
-from tests.harness.releases import RELEASES
-
-BASELINE: Final = [*RELEASES][-1]
+from tests.harness.releases import LATEST
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +63,7 @@ RUNS: Final = {
     "redeploy": SmallRun("--deploys 2"),
     "repository": SmallRun(),
     "requested": SmallRun(),
-    "restore": SmallRun(f"--rounds 1 --baseline {BASELINE}"),
+    "restore": SmallRun(f"--rounds 1 --baseline {LATEST}"),
     "rows": SmallRun(),
     "scheduler": SmallRun(),
     "script": SmallRun("--large"),
@@ -130,12 +128,12 @@ def test_benchmark_reports_its_figures(name: str) -> None:
     ("name", "options", "key"),
     [
         ("etcd", "--rows write", "write_baseline_ratio"),
-        ("failover", "--timeouts-ms 1000", f"{BASELINE}_1000_s"),
+        ("failover", "--timeouts-ms 1000", f"{LATEST}_1000_s"),
     ],
     ids=["etcd", "failover"],
 )
 def test_baseline_is_measured(name: str, options: str, key: str) -> None:
-    report = run_benchmark(name, f"{options} --rounds 1 --baseline {BASELINE}")
+    report = run_benchmark(name, f"{options} --rounds 1 --baseline {LATEST}")
     assert key in report["figures"]
 
 

@@ -1,4 +1,4 @@
-"""Nodes of two releases apply one log, so their state machines must agree on every row."""
+"""An old log must give the rows that it gave when it was written. The oracle is release 0.5.0."""
 
 from __future__ import annotations
 
@@ -15,15 +15,16 @@ from hypothesis import strategies as st
 from heroctl_core.base.codec import pack, unpack
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Stamp
-from tests.harness.paths import PROGRAMS
-from tests.harness.releases import RELEASES
+from tests.harness.paths import PROGRAMS, VECTORS
 from tests.harness.samples.command_strategies import NOW_MS, commands
 
 pytestmark = pytest.mark.process
 
+# The modules that its state machine imports, as `git archive` wrote them.
+ORACLE = VECTORS / "sources" / "state-machine-0.5.0.tar.xz"
 History = list[tuple[bytes, Stamp]]
 Result = tuple[list[str], str]  # outcomes and fingerprints
-# Rejection messages whose wording has changed since the previous release, as old: new. Nodes do not
+# Rejection messages whose wording has changed since that release, as old: new. Nodes do not
 # compare messages, but callers may parse them, so each change has to be listed here.
 REWORDED = {
     "is no text but ": "must be text, not ",
@@ -80,9 +81,9 @@ def apply_with_current(history: History) -> Result:
 
 @pytest.fixture(scope="module")
 def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[History], Result]]:
-    """Yield a function that applies a history with the previous release."""
-    directory = tmp_path_factory.mktemp("previous")
-    with tarfile.open(RELEASES["0.5.0"]) as sources:
+    """Yield a function that applies a history with the oracle."""
+    directory = tmp_path_factory.mktemp("oracle")
+    with tarfile.open(ORACLE) as sources:
         sources.extraction_filter = lambda member, _: member  # since 3.11.4 only
         sources.extractall(directory)
     reword_rejections(directory)

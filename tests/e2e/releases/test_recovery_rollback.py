@@ -1,4 +1,4 @@
-"""What release 0.11.0 makes of the marked sign and the full lineage that this code stores."""
+"""What the latest release makes of the marked sign and the full lineage that this code stores."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.releases import RELEASES, install_release
+from tests.harness.releases import install_release
 from tests.harness.sites.recovering_site import SIGN, open_site, refuse_uploads
 
 pytestmark = pytest.mark.process
@@ -38,7 +38,7 @@ with ControlPlane.open(data_dir=disk, key_file=key, backup=bucket, recover=True,
 
 @pytest.fixture(scope="module")
 def release(tmp_path_factory):
-    return install_release(RELEASES["0.11.0"], tmp_path_factory.mktemp("release"))
+    return install_release(tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture
@@ -56,22 +56,20 @@ def start_release(release, site, bucket):
     )
 
 
-@pytest.mark.parametrize(
-    ("is_first_start", "reason"),
-    [(True, "there is no snapshot of it"), (False, "an earlier recovery has claimed")],
-)
-def test_release_reads_a_marked_sign_and_waits_for_an_operator(
-    release, site, monkeypatch, is_first_start, reason
+@pytest.mark.parametrize("is_first_start", [True, False])
+def test_release_takes_over_from_a_node_that_left_a_marked_sign(
+    release, site, monkeypatch, is_first_start
 ):
     if not is_first_start:
-        site.open("old", wait_s=DEADLINE_S).close()
+        with site.open("old", wait_s=DEADLINE_S) as node:
+            node.settings.put("old", "written")
     refused = refuse_uploads(monkeypatch)
     refused.add(".tar.gz")
     site.open("killed", wait_s=0)
     wait(lambda: (site.bucket / SIGN).exists() and site.read_sign().is_marked)
     bucket = shutil.copytree(site.bucket, site.directory / "after the kill")
     refused.clear()
-    assert reason in start_release(release, site, bucket)
+    assert start_release(release, site, bucket) == ("\n" if is_first_start else "old\n")
 
 
 def test_release_restores_a_lineage_that_was_cut_to_the_limit(release, site, monkeypatch):

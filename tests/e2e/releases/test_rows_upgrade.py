@@ -21,7 +21,7 @@ from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.node.restores import offline
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
-from tests.harness.releases import RELEASES, unpack_release
+from tests.harness.releases import unpack_release
 
 pytestmark = pytest.mark.long
 
@@ -43,7 +43,7 @@ class Members:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.release = directory / "release"
-        unpack_release(RELEASES["0.12.0"], self.release)
+        unpack_release(self.release)
         generate_key_file(directory / "cluster.key")
         self._peers = ",".join(f"127.0.0.1:{port}" for port in find_free_ports(3))
         self.addresses = [f"unix:{directory}/{number}/heroctl.sock" for number in NUMBERS]

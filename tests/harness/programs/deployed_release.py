@@ -1,4 +1,4 @@
-"""One release of a standalone service with `recover=True`. It also runs with release 0.10.0.
+"""One deploy of a standalone service with `recover=True`. It also runs with the latest release.
 
 It stores a setting, waits for retention, and prints a report as JSON. At the end of its input, it
 stores a second setting and closes.

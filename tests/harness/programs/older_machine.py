@@ -1,4 +1,4 @@
-"""Apply logs with the previous release's state machine, for tests/property/test_releases.py.
+"""Apply logs with the state machine of 0.5.0, for tests/property/test_releases.py.
 
 It runs with that release on PYTHONPATH. Each input line is a hex-encoded msgpack log.
 """

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 import heroctl_core
 from heroctl_core import ActiveRun, Client, ControlPlane, __version__
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.programs.upgrade_programs import LEDGER, STAMPED, Book, write_until_signal
 from tests.harness.shop import Shop
@@ -56,7 +57,7 @@ def run_member(runs: str, options_json: str) -> None:
 def run_shop(options_json: str) -> None:
     """Embed a member, and turn each file in the inbox into an order while the member is ready.
 
-    The shop uses `SnapshotHooks` if its release has them.
+    The shop gains its `SnapshotHooks` with the upgrade from the latest release.
     """
 
     def take_orders() -> None:
@@ -68,7 +69,8 @@ def run_shop(options_json: str) -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     shop = Shop(SHOP_FILE)
     shop.before["deserialize"] = lambda: print(LOADING, file=sys.stderr)
-    extensions = [shop.hooks] if hasattr(heroctl_core, "SnapshotHooks") else []
+    is_upgraded = Path(heroctl_core.__file__).parents[1] == ROOT
+    extensions = [shop.hooks] if is_upgraded else []
     with ControlPlane.open(**json.loads(options_json), extensions=extensions) as cp:
         wait(take_orders, timeout_s=3600, every_s=0.2)
 

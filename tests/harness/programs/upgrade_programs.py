@@ -1,4 +1,4 @@
-"""Programs written against release 0.7.0, which the upgrade test runs on both releases.
+"""Programs that the upgrade test runs on both releases.
 
 Run one as `upgrade_programs.py node|clients RECORDS [SERVER_YAML]`. It appends a line of JSON to
 the file RECORDS for each acknowledged write, and exits at SIGTERM or its first error. At SIGUSR1,

@@ -63,16 +63,15 @@ class EngineSite:
         return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
     def start_agent(self, *, is_released: bool = False) -> None:
-        """Replace the agent with that of this checkout, or of release 0.6.0."""
+        """Replace the agent with that of this checkout, or of the latest release."""
         self.stop_agent()
         command = [sys.executable, "-Pm", "heroctl_cli", "agent", "--machine=m1"]
         command += [f"--driver={self.engine}", f"--data-dir={self.directory}/agent"]
         command += ["--driver=process", f"--ports={min(self.ports)}-{max(self.ports)}"]
+        command.append("--job-user=root")  # No other user can enter the test's directory.
         env = os.environ | self.agent_env
         if is_released:
             env["PYTHONPATH"] = os.environ["TEST_RELEASE"]
-        else:
-            command.append("--job-user=root")  # No other user can enter the test's directory.
         with self.log.open("ab") as log:
             self.agent = subprocess.Popen(command, env=env, stdout=log, stderr=log)
         self.is_released = is_released

@@ -20,7 +20,6 @@ from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.orchestration import read_job_status
 from tests.harness.polling import wait
 from tests.harness.programs import upgrade_programs
-from tests.harness.releases import terminate_main_thread
 from tests.harness.servers.proxies import RealProxy
 from tests.harness.workloads import Journal
 
@@ -107,7 +106,7 @@ class UpgradeSite(ExitStack):
         """Stop a process with SIGTERM, and require a clean exit."""
         self._check_processes()
         process = self._processes.pop(name)
-        terminate_main_thread(process.pid)
+        process.terminate()
         assert process.wait(_TIMEOUT_S) == 0, self._read_log(name)[-_LOG_TAIL:]
 
     def stop_embedded_calls(self) -> None:

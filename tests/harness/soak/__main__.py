@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 from heroctl_core.errors import HeroctlError
-from tests.harness.releases import RELEASES
+from tests.harness.releases import LATEST
 from tests.harness.servers.minio_server import PROGRAM as MINIO
 
 from .bounds import Sample, check_limits, check_memory_growth, check_trends
@@ -67,7 +67,7 @@ def _parse_arguments() -> argparse.Namespace:
     )
     parser.add_argument(
         "--release",
-        choices=RELEASES,
+        choices=[LATEST],
         help="with --embedded or --script, test a release instead of this code",
     )
     parser.add_argument(

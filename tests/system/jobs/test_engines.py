@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.releases import RELEASES, install_release
+from tests.harness.releases import install_release
 
 pytestmark = pytest.mark.system
 
@@ -25,7 +25,7 @@ exit"""
 
 @pytest.mark.parametrize("engine", ["podman", pytest.param("docker", marks=pytest.mark.long)])
 def test_scenarios_fail_no_request(engine: str, tmp_path: Path) -> None:
-    release = install_release(RELEASES["0.6.0"], tmp_path)  # The namespaces have no network.
+    release = install_release(tmp_path)  # The namespaces have no network.
     run_scenarios("engine_scenarios.py", tmp_path, TEST_ENGINE=engine, TEST_RELEASE=str(release))
 
 

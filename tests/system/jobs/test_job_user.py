@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import pwd
 import socket
-import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,20 +20,11 @@ from heroctl_core.orchestration.drivers.processes import ProcessDriver
 from heroctl_core.values.allocation import JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.polling import wait
-from tests.harness.releases import RELEASES, install_release
 
 pytestmark = pytest.mark.system
 
 NOBODY = pwd.getpwnam("nobody")
 VOLUMES = {"machines": ["m1"], "volumes": [{"name": "data", "path": "/data"}]}
-START_WITH_RELEASE = """
-import pathlib, sys
-from heroctl_core.orchestration.drivers import InstanceConfig
-from heroctl_core.orchestration.processes import ProcessDriver
-driver, config = ProcessDriver(pathlib.Path(sys.argv[1])), InstanceConfig.parse(sys.argv[2])
-driver.create(config, {})
-driver.start(config)
-"""
 
 
 @pytest.fixture
@@ -160,15 +149,13 @@ def test_unreachable_program_or_directory_is_named_with_the_user(data_dir: Path)
         driver.start(config)
 
 
-def test_process_of_0_6_0_is_adopted_and_its_volume_follows_the_user(
-    data_dir: Path, tmp_path: Path
-) -> None:
+def test_process_of_root_is_adopted_and_its_volume_follows_the_user(data_dir: Path) -> None:
+    """The first agents had no job user, and their jobs may still run."""
     script = f'cd "$VOLUME_DATA"; ln -s {data_dir} link; mkdir a; id -u > a/users; sleep 600'
     old = build_config(script, **VOLUMES)
-    command = [sys.executable, "-Pc", START_WITH_RELEASE, data_dir / "processes", old.serialize()]
-    subprocess.run(
-        command, env={"PYTHONPATH": str(install_release(RELEASES["0.6.0"], tmp_path))}, check=True
-    )
+    first_driver = ProcessDriver(data_dir / "processes")
+    first_driver.create(old, {})
+    first_driver.start(old)
     users = data_dir / "processes" / "volumes" / old.get_volume_name("data") / "a" / "users"
     wait(lambda: users.exists() and users.read_text())
 

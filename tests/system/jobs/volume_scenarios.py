@@ -18,7 +18,6 @@ from heroctl_core.orchestration.drivers.engine import ContainerEngine
 from heroctl_core.orchestration.drivers.interface import DriverError, InstanceConfig
 from heroctl_core.values.allocation import JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
-from tests.harness.released_drivers import start_with_0_7_0
 from tests.harness.sites.engine_site import run_engine
 
 pytestmark = pytest.mark.system
@@ -96,8 +95,12 @@ def test_rows_survive_updates_and_the_loss_of_the_agents_directory(db: Database)
     assert db.run(db.create("nested", "3")) == "123"
 
 
-def test_unnamed_volume_of_0_7_0_outlives_its_container_and_job(db: Database) -> None:
-    start_with_0_7_0(old := db.configure("nested", "1"), db.directory, db.engine.name)
+def test_unrecorded_volume_outlives_its_container_and_job(db: Database) -> None:
+    """The first agents started a container without recording its unnamed volumes."""
+    old = db.create("nested", "1")
+    db.engine.run("start", old.name)
+    shutil.rmtree(db.directory)
+    db.restart_agent()
     db.engine.run("wait", old.name)
     assert db.run(db.create("nested", "2")) == "12"
     db.delete()

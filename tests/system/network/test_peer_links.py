@@ -19,7 +19,7 @@ from tests.harness.injectors.emulated_network import links_between
 from tests.harness.other_systems import build_environment
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.programs.tcp_proxy import TcpProxy
-from tests.harness.releases import LATEST, install_release
+from tests.harness.releases import install_release
 
 pytestmark = pytest.mark.system
 
@@ -178,7 +178,7 @@ def test_followers_that_forward_large_writes_keep_their_leader(cluster: Emulated
 def test_mixed_cluster_accepts_notices_and_replaced_connections(
     cluster: EmulatedCluster, old_count: int
 ) -> None:
-    release = install_release(LATEST, cluster.directory / "release")
+    release = install_release(cluster.directory / "release")
     names = list(cluster.nodes)
     old = names[:old_count]
     new = names[old_count:]

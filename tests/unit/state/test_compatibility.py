@@ -14,7 +14,7 @@ from heroctl_core.state.command_kinds import FIELD_COUNTS, KINDS
 from heroctl_core.state.commands import CallExtension, CommitEffects, Transaction, command
 from heroctl_core.version import RELEASE
 from tests.harness.paths import ROOT, VECTORS
-from tests.harness.releases import LATEST, RELEASES, read_schema
+from tests.harness.releases import LATEST, read_release_schema
 
 SCRIPT = runpy.run_path(str(VECTORS / "command_versions.py"))
 RELEASED: dict[str, dict[str, int]] = json.loads((VECTORS / "command_versions.json").read_text())
@@ -51,8 +51,8 @@ def test_members_that_were_never_met_are_assumed_to_run_the_previous_release() -
     versions = re.findall(r"^## (\d+\.\d+\.\d+)", changelog, re.MULTILINE)
     # `RELEASE` names the previous release too, until the commit that makes the next one.
     candidates = versions[versions.index(RELEASE) :][:2]
-    assert LATEST in [RELEASES.get(version) for version in candidates]
-    assert read_schema(LATEST) == compatibility.PREVIOUS_RELEASE_SCHEMA
+    assert LATEST in candidates
+    assert read_release_schema() == compatibility.PREVIOUS_RELEASE_SCHEMA
 
 
 def test_transaction_needs_the_schema_of_each_operation() -> None:

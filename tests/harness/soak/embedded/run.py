@@ -12,7 +12,7 @@ from pathlib import Path
 
 from heroctl_core.errors import HeroctlError
 from tests.harness.leader_stalls import measure_leader_stalls
-from tests.harness.releases import RELEASES, install_release
+from tests.harness.releases import install_release
 
 from ..requirements import Requirement, format_requirement
 from ..site import START, SoakFailure, describe_failure
@@ -26,7 +26,7 @@ def run_embedded_soak(directory: Path, day_count: int, release: str | None) -> l
     """Test a release, or else this code, and return the requirements that it does not meet."""
     env = {}
     if release:
-        installed = install_release(RELEASES[release], directory / "release")
+        installed = install_release(directory / "release")
         env = {"PYTHONPATH": str(installed), "PYTHONSAFEPATH": "1"}
     with EmbeddedSite(directory, env) as site:
         requirements = _age_service(EmbeddedScenario(site), day_count)

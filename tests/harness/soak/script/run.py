@@ -9,7 +9,7 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from tests.harness.releases import RELEASES, install_release
+from tests.harness.releases import install_release
 
 from ..requirements import format_requirement
 from ..site import SoakFailure
@@ -24,7 +24,7 @@ def run_script_soak(directory: Path, options: ScriptOptions, release: str | None
     print(f"seed {options.seed}", flush=True)
     env = {}
     if release:
-        env = {"PYTHONPATH": str(install_release(RELEASES[release], directory / "release"))}
+        env = {"PYTHONPATH": str(install_release(directory / "release"))}
     with ProcessPoolExecutor(len(Variant), multiprocessing.get_context("spawn")) as pool:
         histories = list(pool.map(partial(_age_script, directory, options, env), Variant))
     problems = []

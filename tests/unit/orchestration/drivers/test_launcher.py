@@ -15,7 +15,6 @@ from heroctl_core.orchestration.drivers.processes import ProcessDriver
 from heroctl_core.values.allocation import JobVersion
 from heroctl_core.values.job_spec import parse_job_spec
 from tests.harness.polling import wait
-from tests.harness.released_drivers import start_with_0_7_0
 
 pytestmark = pytest.mark.process
 
@@ -46,16 +45,13 @@ def cleanup(tmp_path: Path) -> Iterator[None]:
         driver.stop(instance.config, 0)
 
 
-def start(directory: Path, script: str, *, is_released: bool = False) -> Path:
+def start(directory: Path, script: str) -> Path:
     """Start a job whose script finds TASK in $0, and return its work directory."""
     spec = parse_job_spec("worker", {"command": ["sh", "-c", script, TASK]})
     config = InstanceConfig("m1", "worker", JobVersion(spec, {}), "127.0.0.1", {})
-    if is_released:
-        start_with_0_7_0(config, directory)
-    else:
-        driver = ProcessDriver(directory)
-        driver.create(config, {})
-        driver.start(config)
+    driver = ProcessDriver(directory)
+    driver.create(config, {})
+    driver.start(config)
     work = directory / config.name / "work"
     wait((work / "started").exists)
     return work
@@ -85,8 +81,10 @@ def test_single_process_gets_only_one_grace_period(tmp_path: Path) -> None:
     assert signal.SIGTERM not in stop(tmp_path, launcher.ORDERED_STOP_SIGNAL, signal.SIGTERM)
 
 
-def test_job_of_0_7_0_gets_sigterm_immediately(tmp_path: Path) -> None:
-    work = start(tmp_path, SILENT_SHELL, is_released=True)
+def test_job_without_an_ordered_stop_gets_sigterm_immediately(tmp_path: Path) -> None:
+    """The first launchers wrote no such file, and their jobs may still run."""
+    work = start(tmp_path, SILENT_SHELL)
+    (work.parent / launcher.ORDERED_STOP_FILE).unlink()
     assert stop(tmp_path) == [signal.SIGTERM]
     assert (work / "result").read_text() == "terminated\n"
 
