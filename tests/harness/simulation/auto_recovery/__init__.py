@@ -42,7 +42,7 @@ world.py imitates Raft, the backups and the restore. Every twentieth seed also r
 real clusters of one node, and every fifth seed deploys such a node. A run of 3,580 seeds interrupts
 each step of opening and closing.
 
-Crashes lose no unsynced data. The simulation leaves out the last uploads of several members. The
-earlier release is imitated (old_release.py), and `--without recover-handover` gives its rules to
-every deployed node.
+Crashes lose no unsynced data. The simulation leaves out the last uploads of several members. A node
+without the rules of the handover (old_release.py) writes beside its successor, and
+`--without recover-handover` takes those rules from every deployed node.
 """

@@ -62,7 +62,7 @@ class DeploySteps:
         if old.has_final_sign and not old.has_started_empty:
             self._site.fail("takeover: the final sign of a restarted node invites a copy")
         new = self._platform.start()
-        is_quick = old.has_started_empty and not old.is_old_release
+        is_quick = old.has_started_empty
         self._expect_open(new, old.writes, QUICK_S if is_quick else SLOW_S)
         if is_quick:
             self._platform.checks.check_reads(new)

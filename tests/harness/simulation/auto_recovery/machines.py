@@ -90,7 +90,6 @@ class Machine:
     process: Process | None = None
     is_gone: bool = False  # It cannot be started.
     is_isolated: bool = False
-    has_old_release: bool = False  # Its next process signs as 0.9.0 does.
     failing_requests: set[tuple[str, str]] = field(default_factory=set)  # Bucket and operation.
 
 

@@ -18,7 +18,7 @@ _FAILURES: Final = (["read_start"], ["put_bytes"], ["read_start", "put_bytes"])
 
 
 class MemberEpisodes:
-    """One episode of a serving cluster with several members, one of which may run 0.9.0."""
+    """One episode of a serving cluster with several members."""
 
     def __init__(self, world: RecoveryWorld, settle: Callable[[], None]) -> None:
         self._world = world
@@ -32,9 +32,6 @@ class MemberEpisodes:
         """Run the episode, or raise Violation."""
         world = self._world
         world.has_large_state = False
-        if self._rng.random() < 0.3:
-            world.stats["clusters with a 0.9.0 member"] += 1
-            self._rng.choice(self._machines).has_old_release = True
         new_key = BackupKey(self._rng.randbytes(32))
         world.kit = [new_key, *world.kit]
         for machine in self._machines:  # Each member gets its own phase.
@@ -100,7 +97,6 @@ class MemberEpisodes:
         for machine in self._machines:
             world.stop(machine)
             world.wipe(machine)
-            machine.has_old_release = False
             world.run_for(self._rng.uniform(0, 20))
             world.start(machine)
             if has_probe:

@@ -1,8 +1,7 @@
-"""The sign writers of imitated members: the real one, and that of release 0.9.0."""
+"""The real sign writer, for an imitated member."""
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -13,10 +12,10 @@ from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.node.restores.sign_writer import SignWriter, describe_cluster
 from heroctl_core.raft.interface import Member
-from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, seal_sign
+from heroctl_core.recovery.automatic.sign_of_life import SignOfLife
 
 from ..outages import intercept_requests
-from .buckets import CLUSTER, SIGN
+from .buckets import CLUSTER
 
 if TYPE_CHECKING:
     from .machines import Process
@@ -37,8 +36,6 @@ class MemberSigner:
     def __init__(self, process: Process, world: RecoveryWorld) -> None:
         self._process = process
         self._world = world
-        self._is_old_release = process.machine.has_old_release
-        self._old_attempts: dict[str, tuple[object, float]] = {}  # The content, and the next time.
         self.stopped_s = 0.0
         self.time_ms = world.time_ms
         self.clock_ms = world.time_ms
@@ -51,31 +48,12 @@ class MemberSigner:
 
     def store_if_due(self) -> None:
         self._world.signer = self
-        if not self._is_old_release:
-            self._writer.store_if_due()
-        elif (sign := self.describe_cluster()) is not None:
-            for bucket in self._process.buckets:
-                self._store_blindly_if_due(bucket.name, sign)
+        self._writer.store_if_due()
 
     def close(self) -> None:
         self._world.signer = self
-        if not self._is_old_release:
-            self._writer.stop()
-            self._writer.close()
-
-    def _store_blindly_if_due(self, name: str, sign: SignOfLife) -> None:
-        key = self._process.cluster.key
-        content = replace(sign, time_ms=0), key.key_id
-        last_content, due_s = self._old_attempts.get(name, (None, 0.0))
-        if content == last_content and self.monotonic_s() < due_s:
-            return
-        try:
-            self.open_storage(name).put_bytes(SIGN, seal_sign(sign, CLUSTER, key))
-        except StorageUnavailable:
-            self._old_attempts[name] = content, self.monotonic_s() + 5
-        else:
-            self._old_attempts[name] = content, self.monotonic_s() + 30
-            self._world.stats["signs of 0.9.0 members"] += 1
+        self._writer.stop()
+        self._writer.close()
 
     def open_storage(self, name: str) -> BackupStorage:
         """Return a bucket's `claims/`, as this machine reaches it."""

@@ -104,7 +104,6 @@ def test_read_through_a_follower_does_not_wait_for_a_delayed_notice(through: str
 
 
 def test_response_to_a_commit_notice_confirms_no_read() -> None:
-    """A follower of release 0.7.0 sends such responses."""
     bench = start_idle_cluster()
     leader = bench.nodes["a"]
     read = leader.reads.submit()
