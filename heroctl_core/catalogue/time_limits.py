@@ -15,10 +15,7 @@ T = TypeVar("T")
 
 # These transfer archives or change the node itself, and must not stop halfway. The last two bring
 # their own timeout.
-_UNLIMITED: Final = frozenset(
-    {"snapshot", "repository", "stored", "lifecycle", "drill_host", "close", "reload"}
-    | {"within", "_acquire"}
-)
+_UNLIMITED: Final = frozenset({"snapshot", "close", "reload", "within", "_acquire"})
 # These wait as long as their arguments say, or return an object that makes calls later. They run
 # with the view as `self`, so that each of those calls gets its own deadline.
 _COMPOSITE: Final = frozenset({"lock", "semaphore", "elect", "groups", "run_and_wait"})

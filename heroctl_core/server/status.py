@@ -26,7 +26,6 @@ from ..responses.cluster import OptionalStatusJson, SizesJson, StatusJson, TlsJs
 from ..state.permissions import RESOURCES
 from ..values.alerts import Alert
 from ..version import __version__
-from .release_gap import list_release_gap_warnings
 
 STALLED_AFTER_S: Final = 10.0
 _REHEARSAL_WARNING: Final = (
@@ -300,7 +299,6 @@ class Status:
                 *get_member_warnings(
                     _omit_unconfirmed_restore_warning(raft) if self.is_rehearsal else raft, actor
                 ),
-                *list_release_gap_warnings(raft.members),
                 *_hide_warnings_unless_permitted(
                     self.tls.warnings if self.tls else (), "operator", actor
                 ),

@@ -63,7 +63,7 @@ def test_status_shows_active_alerts_with_next_steps(
     cli: Cli, served: ServedNode, tmp_path: Path
 ) -> None:
     assert "what to do" not in cli("status").out
-    use_channels(served, tmp_path).evaluate()
+    use_channels(served, tmp_path)._evaluate()
     shown = cli("status").out
     assert shown.split("\n\n")[1].splitlines() == [
         "critical: n2 had another state (state_differs)",
@@ -79,7 +79,7 @@ def test_acknowledged_alert_shows_who_acknowledged_it(
     cli: Cli, served: ServedNode, tmp_path: Path
 ) -> None:
     assert cli("alert", "list").err == "this node reports no active alerts\n"
-    use_channels(served, tmp_path).evaluate()
+    use_channels(served, tmp_path)._evaluate()
     assert "  acknowledged by " in cli("alert", "acknowledge", "state_differs").out
     [found] = json.loads(cli("alert", "list", "-o", "json").out)
     assert found["acknowledged"]["by"].startswith("local:")
