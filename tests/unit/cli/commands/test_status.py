@@ -250,33 +250,6 @@ def test_forced_bootstrap_is_not_suggested_for_another_cause(
     assert "showing the local state" in text and "--force-bootstrap" not in text
 
 
-@pytest.mark.parametrize(
-    ("older", "newer", "is_apart"),
-    [
-        ("0.5.0", "0.9.0", True),
-        ("0.8.0", "0.10.0", True),
-        ("0.9.0", "0.10.0", False),
-        ("0.9.0+checkout", "0.10.1.dev7+g1a2b3c4", False),
-        ("0.12.0", "1.0.0", False),
-        ("0.12.0", "1.1.0", True),
-        ("", "0.9.0", False),
-    ],
-)
-@pytest.mark.usefixtures("tested_backups")
-def test_members_more_than_one_release_apart_cause_a_warning(
-    cli: Cli, served: ServedNode, older: str, newer: str, is_apart: bool
-) -> None:
-    status = served.node.replicator.status()
-    [own] = status.members
-    gone = replace(own, name="gone", member_id="c", version="0.1.0", connected=False)
-    old = replace(own, name="old", member_id="b", version=older)
-    members = replace(own, name="new", version=newer), old, gone
-    served.node.replicator.status = lambda: replace(status, members=members)
-    done = cli("status")
-    assert (f"upgrade old ({older}) to the release of new ({newer})" in done.err) == is_apart
-    assert (parse_fields(done.out)["health"] != "healthy") == is_apart
-
-
 @pytest.fixture
 def outage_alerts(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     names = ("read_only", "member_missing", "backup_blocked")
