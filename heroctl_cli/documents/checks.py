@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence, Set
 from typing import Any, Final
 
 from heroctl_core import Client, limits, parse_problem
+from heroctl_core.base.batching import split_into_batches
 from heroctl_core.base.formatting import format_count
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import CommandRejected, HeroctlError
@@ -85,14 +86,8 @@ def _split_steps_into_batches(steps: Sequence[PlanStep]) -> Iterator[Sequence[Pl
     """
     sizes = [len(json.dumps(_build_validation_operation(step))) + len(", ") for step in steps]
     max_bytes = _REQUEST_BYTES if sum(sizes) <= _REQUEST_BYTES else _REQUEST_BYTES // 2
-    start = size = 0
-    for number, step_bytes in enumerate(sizes):
-        if size + step_bytes > max_bytes and number > start:
-            yield steps[start:number]
-            start = number
-            size = 0
-        size += step_bytes
-    yield steps[start:]
+    for batch in split_into_batches(range(len(steps)), sizes.__getitem__, max_bytes=max_bytes):
+        yield [steps[number] for number in batch]
 
 
 def _find_rejected_steps_in_batch(

@@ -7,12 +7,9 @@ large table would exceed the memory that the manual asks for.
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .reading import ResourceDocument
-
-T = TypeVar("T")
 
 KIND_PREFIX: Final = "ext-"
 _FRAMING_BYTES: Final = 48  # An upper bound for a row's digest and other fields in a transaction.
@@ -36,21 +33,3 @@ def estimate_row_bytes(document: ResourceDocument | None) -> int:
         return 0
     key_bytes = 2 * len(document.name.encode())  # The key is also in the write's condition.
     return len(document.body["row"]) + len(document.kind) + key_bytes + _FRAMING_BYTES
-
-
-def split_into_batches(
-    items: Iterable[T], measure_bytes: Callable[[T], int], *, max_items: int, max_bytes: int
-) -> Iterator[list[T]]:
-    """Yield the items in order, in batches within both limits. A larger item is alone."""
-    batch: list[T] = []
-    batch_bytes = 0
-    for item in items:
-        size_bytes = measure_bytes(item)
-        if batch and (len(batch) == max_items or batch_bytes + size_bytes > max_bytes):
-            yield batch
-            batch = []
-            batch_bytes = 0
-        batch.append(item)
-        batch_bytes += size_bytes
-    if batch:
-        yield batch

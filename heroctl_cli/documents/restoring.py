@@ -9,11 +9,12 @@ from functools import partial
 from typing import Final
 
 from heroctl_core import Client, limits
+from heroctl_core.base.batching import split_into_batches
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.errors import HeroctlError, Invalid, NotApplied
 
 from . import applying
-from .extension_rows import estimate_row_bytes, is_row_kind, split_into_batches
+from .extension_rows import estimate_row_bytes, is_row_kind
 from .plan import PlanStep
 from .reading import ResourceDocument
 

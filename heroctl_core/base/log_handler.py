@@ -13,11 +13,11 @@ import stat
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
 from typing import Final
 
 from .. import limits
 from . import portable
+from .batching import split_into_batches
 from .threads import create_library_thread
 
 _FLUSH_TIMEOUT_S: Final = 2.0
@@ -150,9 +150,9 @@ class NonBlockingLogHandler(logging.Handler):
                 self._changed.wait_for(lambda: self._queue or self._is_closed, _REPORT_EVERY_S)
                 lines = self._queue
                 self._queue = []
-            failed = sum(
-                len(batch) for batch in _batch_lines(lines) if not self._write(b"".join(batch))
-            )
+            # A pipe does not interleave writes of this size with those of other processes.
+            batches = split_into_batches(lines, len, max_bytes=portable.PIPE_BUF)
+            failed = sum(len(batch) for batch in batches if not self._write(b"".join(batch)))
             with self._changed:
                 self.dropped_lines += failed
             self._report_lost_log_lines()
@@ -187,21 +187,6 @@ class NonBlockingLogHandler(logging.Handler):
             except OSError:
                 return False
         return True
-
-
-def _batch_lines(lines: list[bytes]) -> Iterator[list[bytes]]:
-    """Group lines into writes that a pipe does not interleave with those of other processes."""
-    batch: list[bytes] = []
-    size_bytes = 0
-    for line in lines:
-        if batch and size_bytes + len(line) > portable.PIPE_BUF:
-            yield batch
-            batch = []
-            size_bytes = 0
-        batch.append(line)
-        size_bytes += len(line)
-    if batch:
-        yield batch
 
 
 def _describe_dropped_lines(count: int) -> str:
