@@ -295,11 +295,11 @@ def convert_click_error(error: click.ClickException) -> UsageError:
             _format_parameter_usage(param, context) for param in command.params if param.required
         )
         return UsageError(
-            f"{_format_parameter_name(parameter, context)} is missing",
+            f"{_format_parameter_name(parameter)} is missing",
             hint=f"{path} {required}; {hint}",
         )
     if not takes_secrets and (unreadable := _UNREADABLE_PATH.fullmatch(error.message)):
-        name = _format_parameter_name(parameter, context)
+        name = _format_parameter_name(parameter)
         denied = UsageError(
             f"{name} {unreadable[1]}: permission denied",
             hint="run the command as root, or as the user who owns the path",
@@ -309,7 +309,7 @@ def convert_click_error(error: click.ClickException) -> UsageError:
     reason = _describe_invalid_value(parameter.type, error)
     if takes_secrets:
         reason = _QUOTED_ARGUMENT.sub(HIDDEN, reason)
-    return UsageError(f"{_format_parameter_name(parameter, context)} {reason}", hint=hint)
+    return UsageError(f"{_format_parameter_name(parameter)} {reason}", hint=hint)
 
 
 def _redact_secret_arguments(message: str, *, takes_secrets: bool) -> str:
@@ -332,7 +332,7 @@ def _normalize_click_message(message: str) -> str:
     return message[:1].lower() + message[1:].rstrip(".")
 
 
-def _format_parameter_name(parameter: click.Parameter, context: click.Context) -> str:
+def _format_parameter_name(parameter: click.Parameter) -> str:
     """Return a parameter's name as the user sees it, such as `--output` or `FILE`."""
     if isinstance(parameter, click.Option):
         return max(parameter.opts, key=len)

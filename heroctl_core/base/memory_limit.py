@@ -15,10 +15,10 @@ from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
 from . import portable
+from .mounts import unescape_mount_path
 
 _REFRESH_S: Final = 5
 _V1_INHERITED_LIMIT: Final = re.compile(r"^hierarchical_memory_limit (\d+)$", re.MULTILINE)
-_MOUNT_ESCAPE: Final = re.compile(r"\\([0-7]{3})")
 
 
 class MemoryLimit(NamedTuple):
@@ -104,15 +104,11 @@ def _list_group_directories(group: PurePosixPath, mounts: str, *, is_v1: bool) -
             case [_, _, _, root, mount_point, *_, "-", file_system, _, options]:
                 is_v1_memory = file_system == "cgroup" and "memory" in options.split(",")
                 has_memory = is_v1_memory if is_v1 else file_system == "cgroup2"
-                if has_memory and group.is_relative_to(_unescape(root)):
-                    relative = group.relative_to(_unescape(root))
+                if has_memory and group.is_relative_to(unescape_mount_path(root)):
+                    relative = group.relative_to(unescape_mount_path(root))
                     paths = (relative, *relative.parents)
-                    return [Path(_unescape(mount_point), path) for path in paths]
+                    return [Path(unescape_mount_path(mount_point), path) for path in paths]
     return []
-
-
-def _unescape(path: str) -> str:
-    return _MOUNT_ESCAPE.sub(lambda match: chr(int(match[1], 8)), path)
 
 
 def _read_v1_limits(directory: Path) -> list[int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import Final
 
@@ -17,7 +18,7 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
     }
 )
 _IN_MEMORY: Final = frozenset({"ramfs", "tmpfs"})
-_ESCAPES: Final = (("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\"))
+_ESCAPE: Final = re.compile(r"\\([0-7]{3})")
 
 
 def detect_file_system(path: Path | str) -> str:
@@ -48,7 +49,7 @@ def find_mounted_file_system(path: Path, mounts: str) -> str:
         fields = line.split(" ")
         if len(fields) < 3:
             continue
-        mount_point = Path(_unescape_mount_point(fields[1]))
+        mount_point = Path(unescape_mount_path(fields[1]))
         # A later mount on the same mount point hides the earlier one.
         if path.is_relative_to(mount_point) and len(mount_point.parts) >= deepest:
             deepest = len(mount_point.parts)
@@ -56,7 +57,6 @@ def find_mounted_file_system(path: Path, mounts: str) -> str:
     return kind
 
 
-def _unescape_mount_point(text: str) -> str:
-    for code, char in _ESCAPES:
-        text = text.replace(code, char)
-    return text
+def unescape_mount_path(text: str) -> str:
+    """Decode the octal escapes with which a mount table writes spaces and backslashes."""
+    return _ESCAPE.sub(lambda match: chr(int(match[1], 8)), text)
