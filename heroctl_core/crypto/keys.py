@@ -13,7 +13,7 @@ import base64
 import hmac
 import re
 import secrets
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from pathlib import Path
 from typing import ClassVar, Final, Never
 
@@ -187,15 +187,15 @@ def combine_keys(newest: BackupKey, earlier: Iterable[BackupKey]) -> BackupKey:
     return combined
 
 
-def load_key_file(path: Path | str, environ: Mapping[str, str] | None = None) -> BackupKey:
+def load_key_file(path: Path | str) -> BackupKey:
     """Load a key file written by `openssl rand -base64 32` or `-hex 32`, or raise NoKey."""
-    return parse_key(read_key_file(path, environ), str(path))
+    return parse_key(read_key_file(path), str(path))
 
 
-def read_key_file(path: Path | str, environ: Mapping[str, str] | None = None) -> bytes:
+def read_key_file(path: Path | str) -> bytes:
     """Return the content of a key file or recovery kit, or raise NoKey."""
     try:
-        return secret_files.read_bytes(path, environ, max_bytes=KIT_BYTES)
+        return secret_files.read_bytes(path, max_bytes=KIT_BYTES)
     except FileFault as error:
         hint = error.hint
         if isinstance(error.__cause__, FileNotFoundError):  # A new key cannot decrypt old archives.

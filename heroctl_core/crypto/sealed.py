@@ -55,18 +55,18 @@ class Keyring:
         """Create a keyring with a random id and one random data key."""
         key = secrets.token_bytes(KEY_BYTES)
         key_id = _compute_data_key_id(key)
-        return cls(secrets.token_bytes(KEYRING_ID_BYTES), key_id, _make_read_only({key_id: key}))
+        return cls(secrets.token_bytes(KEYRING_ID_BYTES), key_id, MappingProxyType({key_id: key}))
 
     def with_new_key(self) -> Self:
         """Return a copy of the keyring with a new random data key as the active key."""
         key = secrets.token_bytes(KEY_BYTES)
         key_id = _compute_data_key_id(key)
-        return type(self)(self.keyring_id, key_id, _make_read_only({**self._keys, key_id: key}))
+        return type(self)(self.keyring_id, key_id, MappingProxyType({**self._keys, key_id: key}))
 
     def without_old_keys(self) -> Self:
         """Return a copy of the keyring that contains only the active key."""
         return type(self)(
-            self.keyring_id, self.active, _make_read_only({self.active: self._keys[self.active]})
+            self.keyring_id, self.active, MappingProxyType({self.active: self._keys[self.active]})
         )
 
     @property
@@ -123,7 +123,7 @@ class Keyring:
             raise Damaged("the keyring cannot be read") from error
         if not _is_valid_keyring(version, keyring_id, active, keys, len(items)):
             raise Damaged("the keyring cannot be read")
-        return cls(keyring_id, active, _make_read_only(keys))
+        return cls(keyring_id, active, MappingProxyType(keys))
 
     def wrap(self, key: BackupKey) -> bytes:
         """Encrypt the keyring with a backup key.
@@ -198,10 +198,6 @@ def format_key_ids(keys: Sequence[BackupKey]) -> str:
 def read_wrapping_key_id(data: bytes) -> str:
     """Return the id of the backup key that wrapped a keyring, without decrypting it."""
     return _split_encrypted_value(data, "wrapped keyring")[0].hex()
-
-
-def _make_read_only(keys: dict[bytes, bytes]) -> Mapping[bytes, bytes]:
-    return MappingProxyType(keys)
 
 
 def _compute_data_key_id(key: bytes) -> bytes:
