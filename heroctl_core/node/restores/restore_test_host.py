@@ -21,7 +21,6 @@ from typing import Final
 
 from ...backup.runs.save import unwrap_keyring
 from ...base.secret_files import read_secret
-from ...base.service import Service
 from ...base.token_text import extract_token
 from ...catalogue.access_control.authorization import Actor
 from ...catalogue.catalogue import Catalogue
@@ -49,7 +48,7 @@ _WAIT_HINT: Final = "wait until it is done"
 _LOST_AFTER_S: Final = 5.0
 
 
-class DrillHost(Service):
+class DrillHost:
     """A service that runs other clusters' restore tests on this cluster.
 
     All methods are thread-safe.
@@ -63,15 +62,7 @@ class DrillHost(Service):
         catalogue: Catalogue,
         keys: Sequence[BackupKey],
     ) -> None:
-        """Create the restore test host of a running node.
-
-        Args:
-            config: Returns the latest configuration.
-            replicator: The node's Raft interface.
-            lifecycle: Restores and wipes the cluster.
-            catalogue: The node's catalog services.
-            keys: The keys that decrypt this cluster's own keyring.
-        """
+        """Create the host. `keys` are those that decrypt this cluster's own keyring."""
         self._config = config
         self._replicator = replicator
         self._lifecycle = lifecycle
@@ -81,9 +72,6 @@ class DrillHost(Service):
 
     def admit(self, authorization: str) -> None:
         """Check that the caller may start a restore test now, before it uploads an archive.
-
-        Args:
-            authorization: The value of the request's Authorization header.
 
         Raises:
             Denied: This cluster may not be wiped, or the token is wrong.
@@ -123,14 +111,8 @@ class DrillHost(Service):
     def test(self, archive: Path, key: BackupKey) -> RestoreTestResult:
         """Restore an archive into this cluster, verify it, and wipe the cluster again.
 
-        This blocks until the test is over. The cluster is wiped even if the restore fails.
-
-        Args:
-            archive: The path of the archive.
-            key: The key that decrypts the archive.
-
-        Returns:
-            The checks and the duration of each phase. A damaged archive gives a failed check.
+        This blocks until the test is over. The cluster is wiped even if the restore fails. A
+        damaged archive gives a failed check.
 
         Raises:
             Busy: Another restore test is in progress.
