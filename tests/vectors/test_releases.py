@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -36,6 +37,7 @@ from heroctl_core.state.command_kinds import KINDS
 from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import View
 from tests.harness.default_tier import pin_wall_clock
+from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.raft.snapshots import write_raft_snapshot
 from tests.vectors import release_content as content
@@ -90,11 +92,17 @@ def restore(directory: Path, request: RecoveryRequest, name: str) -> View:
 
 def check_rows(view: View, expected: Expected, *ignored_kinds: str) -> None:
     """Assert that the rows have the bytes that the release reported."""
-    found, wanted = (
-        {kind: rows for kind, rows in tables.items() if kind not in ignored_kinds}
-        for tables in (content.digest_rows(view), expected["rows"])
-    )
-    assert found == wanted
+
+    def select(tables: dict[str, dict[str, str]]) -> dict[tuple[str, str], str]:
+        return {
+            (kind, key): digest
+            for kind, rows in tables.items()
+            for key, digest in rows.items()
+            # A running leader adds samples to the cluster's own series.
+            if kind not in ignored_kinds and not (kind == "metrics" and key.startswith("heroctl_"))
+        }
+
+    assert select(content.digest_rows(view)) == select(expected["rows"])
     assert not find_violations(view)
 
 
@@ -146,13 +154,22 @@ def iter_logged_kinds(data_dir: Path) -> Iterator[int]:
             yield from (unpack(command)[0] for command in decode_commands(data)[1])
 
 
+def test_every_release_has_a_vector() -> None:
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    versions = re.findall(r"^## (\d+\.\d+\.\d+)", changelog, re.MULTILINE)
+    # The newest release gets its vector from its commit, so only afterwards.
+    assert list_releases()[::-1] in (versions, versions[1:])
+
+
 @pytest.mark.parametrize("release", list_releases())
 def test_logs_have_every_kind_of_command(release: str, tmp_path: Path) -> None:
     schema = unpack_vector(release, "cluster", tmp_path)["schema"]
     unpack_vector(release, "standalone", tmp_path)
-    logged = {*iter_logged_kinds(tmp_path / "n1"), *iter_logged_kinds(tmp_path / "data")}
+    nodes = (*content.MEMBERS, "data")
+    logged = {kind for node in nodes for kind in iter_logged_kinds(tmp_path / node)}
     known = {kind for kind, command in KINDS.items() if command.since_schema <= schema}
-    assert {KINDS[kind].__name__ for kind in known - logged} == set()
+    missing = {KINDS[kind].__name__ for kind in known - logged}
+    assert missing == (set() if release in RELEASES_THAT_LOG_CALLS else {"CallExtension"})
 
 
 @pytest.mark.process
