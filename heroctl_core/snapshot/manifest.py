@@ -21,7 +21,7 @@ from ..version import __version__
 from .strict_json import dump_json, load_json, read_list, read_object, read_text, read_uint
 
 FORMAT: Final = 1
-_LINEAGE_MAX: Final = 10_000
+LINEAGE_MAX: Final = 10_000  # The most generations that a snapshot or change segment can name.
 _SHARED_ID_LENGTH: Final = 64  # The long ids of a forged manifest must not stay in memory.
 # The newest schema version that this release reads for each section, in archive order.
 SECTIONS: Final = {
@@ -252,14 +252,9 @@ def read_writer_version(tree: dict[str, Any], location: str, newest_format: int)
     return writer
 
 
-def get_lineage_limit() -> int:
-    """Return how many generations a readable snapshot or change segment can name."""
-    return _LINEAGE_MAX
-
-
 def read_lineage(tree: dict[str, Any]) -> tuple[tuple[int, str], ...]:
     """Return the (generation, restore id) pairs in `lineage`, or raise ValueError."""
-    return tuple(_parse_lineage_pair(item) for item in read_list(tree, "lineage", _LINEAGE_MAX))
+    return tuple(_parse_lineage_pair(item) for item in read_list(tree, "lineage", LINEAGE_MAX))
 
 
 def check_section_names_and_order(names: list[str]) -> None:
@@ -383,7 +378,7 @@ def _parse_lineage_pair(item: object) -> tuple[int, str]:
     raise ValueError("lineage is not a list of pairs of generation and restore id")
 
 
-@lru_cache(maxsize=_LINEAGE_MAX)
+@lru_cache(maxsize=LINEAGE_MAX)
 def _share_pair(generation: int, restore_id: str) -> tuple[int, str]:
     """Return one object for equal pairs, because hundreds of manifests name the same ancestors."""
     return generation, restore_id

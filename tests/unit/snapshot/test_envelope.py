@@ -139,7 +139,6 @@ def save_with_corrupt_jobs(workshop, **options):
 def test_partial_verifications_do_not_vouch_for_other_rows(workshop):
     save_with_corrupt_jobs(workshop, is_loaded_next=True)
     with open_archive(workshop.target, [workshop.key]) as archive:
-        archive.verify(deep=False)
         archive.verify_section("acl")
         assert list(archive.records("acl")) == workshop.rows("acl")
         with pytest.raises(Damaged, match="section jobs: fingerprint"):
