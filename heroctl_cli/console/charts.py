@@ -94,11 +94,6 @@ def format_seconds(value: float) -> str:
     return f"{value:.0f} s" if value < 120 else base_formatting.format_age(int(value))
 
 
-def format_milliseconds(value: float) -> str:
-    """Format a short duration, given in seconds, as milliseconds."""
-    return f"{value * 1000:.0f} ms" if value >= 0.01 else f"{value * 1000:.1f} ms"
-
-
 def format_count(value: float) -> str:
     """Format a value as a whole number."""
     return format_number(round(value))

@@ -8,11 +8,10 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from urllib.parse import quote, urlencode
 
-from heroctl_core.base.clock import parse_rfc3339
+from heroctl_core.base.clock import DAY_MS, parse_rfc3339
 from heroctl_core.base.formatting import format_age
 from heroctl_core.base.schedule import Schedule, find_cron_error
 
-_DAY_MS = 86_400_000
 _LONG_WORD = re.compile(r"([!-~]{19,})")  # Other scripts have their own rules for wrapping.
 _WORD_PART = re.compile(r"[^-_./:@=]{1,16}[-_./:@=]{0,3}|.")
 _UNBREAKABLE_PART = re.compile(r"(?:^|(?<= ))(?:--?\w[^ ]* (?!-)[^ ]+|[^ ]*)")
@@ -119,7 +118,7 @@ def format_since_time(text: str, now_ms: int) -> str:
 def format_due_time(text: str, now_ms: int) -> str:
     """Format a future time as `due at 03:00` or `on 14 January`."""
     at = datetime.fromisoformat(text).astimezone(UTC)
-    if at.timestamp() * 1000 - now_ms < _DAY_MS:
+    if at.timestamp() * 1000 - now_ms < DAY_MS:
         return f"due at {at:%H:%M}"
     return f"on {at.day} {at:%B}"
 

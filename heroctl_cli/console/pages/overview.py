@@ -289,7 +289,7 @@ def _build_weekly_charts(responses: OverviewResponses, now_ms: int) -> tuple[cha
                 "Write latency (p99)",
                 charts.merge_series_by_time(series.get(_COMMIT_P99, ()), max),
                 now_ms,
-                charts.format_milliseconds,
+                format_latency,
             ),
             charts.build_line_chart(
                 "Free disk on the fullest node",
