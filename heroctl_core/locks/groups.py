@@ -119,9 +119,9 @@ class Groups(Service):
         get_session: Callable[[], LockSession],
         list_locks: Callable[[str], Iterable[HeldLock]],
         watch: Callable[[str], AbstractContextManager[Iterable[object]]],
-        _timeout_s: float = math.inf,
+        timeout_s: float = math.inf,
     ) -> None:
-        self._timeout_s = _timeout_s
+        self._timeout_s = timeout_s
         self._get_session = get_session
         self._list_locks = list_locks
         self._watch = watch

@@ -63,9 +63,9 @@ class AsyncGroups(Service):
         get_session: Callable[[], LockSession],
         list_locks: Callable[[str], Awaitable[Iterable[HeldLock]]],
         watch: Callable[[str], Awaitable[Watch]],
-        _timeout_s: float = math.inf,
+        timeout_s: float = math.inf,
     ) -> None:
-        self._timeout_s = _timeout_s
+        self._timeout_s = timeout_s
         self._get_session = get_session
         self._list_locks = list_locks
         self._watch = watch

@@ -57,7 +57,7 @@ def open_alerts(
         node.clock,
         cluster=current.cluster.name,
         node=current.node.name,
-        _receipts=JoinReceipts(node.catalogue.backups),
+        receipts=JoinReceipts(node.catalogue.backups),
     )
 
 
