@@ -8,7 +8,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from heroctl_core.config.model import split_address
+from heroctl_core.base.addresses import split_address
 
 _CHUNK_BYTES: Final = 32 * 1024
 _BURST_S: Final = 0.02  # Without this allowance, every late wake-up would lower the bandwidth.

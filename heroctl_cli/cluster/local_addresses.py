@@ -15,7 +15,8 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Final
 
-from heroctl_core.config.model import Config, split_address
+from heroctl_core.base.addresses import split_address
+from heroctl_core.config.model import Config
 
 from ..terminal import signals
 

@@ -32,8 +32,7 @@ from heroctl_core import Client
 from heroctl_core.base.addresses import describe_loopback_alias
 from heroctl_core.base.clock import SystemClock, rfc3339
 from heroctl_core.base.formatting import format_age
-from heroctl_core.base.json_text import HIDDEN
-from heroctl_core.base.redaction import redact
+from heroctl_core.base.redaction import HIDDEN, redact
 from heroctl_core.base.schedule import Schedule
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.flatten import flatten_config, to_json_tree, to_json_value

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from heroctl_core.base.addresses import WILDCARD_HOSTS, describe_loopback_alias
+from heroctl_core.base.addresses import WILDCARD_HOSTS, describe_loopback_alias, split_address
 from heroctl_core.base.files import has_systemd_unit
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.portable import require_posix
@@ -109,7 +109,7 @@ class NodeOptions:
         """Return --advertise with a port, or None if other machines use `address` itself."""
         if self.advertise is None:
             return None
-        return add_default_port(self.advertise, model.split_address(address)[1])
+        return add_default_port(self.advertise, split_address(address)[1])
 
     def build_config(self, cluster: str, address: str, *, shared: bool = True) -> model.Config:
         """Return the node's configuration without peers, or raise an error if it cannot listen."""
@@ -117,7 +117,7 @@ class NodeOptions:
         if int(port) == 1:
             raise UsageError(f"cannot use {address}: the API needs the port below it")
         advertise = self.choose_advertised(address)
-        if model.split_address(advertise or address)[0] in WILDCARD_HOSTS:
+        if split_address(advertise or address)[0] in WILDCARD_HOSTS:
             raise UsageError(
                 f"other machines cannot connect to {advertise or address}",
                 hint="pass --advertise with the address at which they reach this machine",
@@ -216,7 +216,7 @@ def add_default_port(address: str, port: int = model.RAFT_PORT) -> str:
     if ":" not in address.rpartition("]")[2]:
         address += f":{port}"
     try:
-        model.split_address(address)[0].encode("idna")
+        split_address(address)[0].encode("idna")
     except ValueError as error:
         raise UsageError(str(error)) from error
     return address
@@ -239,16 +239,16 @@ def _check_config_path(path: Path) -> None:
 
 def _find_source_host(member: str) -> str:
     """Return the local IP address on the route to `member`. No packet is sent."""
-    family, kind, _, _, target = socket.getaddrinfo(
-        *model.split_address(member), type=socket.SOCK_DGRAM
-    )[0]
+    family, kind, _, _, target = socket.getaddrinfo(*split_address(member), type=socket.SOCK_DGRAM)[
+        0
+    ]
     with socket.socket(family, kind) as route:
         route.connect(target)
         return str(route.getsockname()[0])
 
 
 def _check_can_listen(address: str) -> None:
-    host, port = model.split_address(address)
+    host, port = split_address(address)
     try:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         socket.create_server((host, port), family=family).close()

@@ -27,10 +27,9 @@ from email.policy import default
 from email.utils import format_datetime
 from typing import Any, Final
 
-from ..base.addresses import is_loopback
+from ..base.addresses import is_loopback, split_address
 from ..base.formatting import describe_error
 from ..base.hidden_values import HiddenBytes, HiddenText, hide
-from ..config.model import split_address
 from ..errors import ChannelError
 from .hidden_target import post_json
 from .message import CHANNEL_TIMEOUT_S, AlertMessage

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import fields
 from typing import Any, Final
 
-from ..base.json_text import HIDDEN
+from ..base.redaction import HIDDEN
 from .model import AlertChannel, Storage
 from .s3_providers import ends_with_bucket, resolve_endpoint
 from .unset_variables import find_unset_variable_error

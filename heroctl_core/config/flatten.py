@@ -11,9 +11,8 @@ from dataclasses import is_dataclass, replace
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from ..base.json_text import HIDDEN
 from ..base.previous_release import KEYS_OMITTED_FROM_DIGEST
-from ..base.redaction import redact
+from ..base.redaction import HIDDEN, redact
 from .model import Config, Secret
 from .options import get_key_name, list_keys, list_option_fields
 

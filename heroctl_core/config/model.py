@@ -45,7 +45,7 @@ from .options import option
 __all__ = [
     "API_PORT", "DEFAULT_DATA_DIR", "RAFT_PORT", "AlertChannel", "Api", "Backup", "Cluster",
     "Config", "Continuous", "Drill", "Keep", "Limits", "Log", "NamedCluster", "Node", "Raft",
-    "RestoreTest", "Secret", "Secrets", "Storage", "Tls", "check_loopback", "split_address",
+    "RestoreTest", "Secret", "Secrets", "Storage", "Tls",
 ]  # fmt: skip
 
 DEFAULT_CONFIG_FILE: Final = Path("/etc/heroctl/server.yaml")

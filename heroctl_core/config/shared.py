@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ..base.codec import pack, unpack
-from ..base.json_text import HIDDEN
+from ..base.redaction import HIDDEN
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import decrypt_with_key, encrypt_with_key
 from ..errors import ConfigError

@@ -14,7 +14,7 @@ from ..backup.health.lag import LagSummary
 from ..backup.health.recovery_point import RecoveryPoint
 from ..base.clock import rfc3339
 from ..base.formatting import format_count
-from ..base.json_text import HIDDEN
+from ..base.redaction import HIDDEN
 from ..catalogue.access_control.acl import ANONYMOUS
 from ..catalogue.access_control.authorization import OPERATOR, Actor
 from ..catalogue.members import serialize_members

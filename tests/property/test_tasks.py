@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from heroctl_core.base.schedule import Schedule
-from heroctl_core.tasks.records import TaskRecord, TaskRun, TaskRunState
+from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.tasks.scheduling import (
     MAX_ATTEMPTS,
     TaskHolder,
@@ -21,6 +21,7 @@ from heroctl_core.tasks.scheduling import (
     claim_next_run,
     record_run_result,
 )
+from heroctl_core.values.tasks import TaskRun, TaskRunState
 from tests.harness.example_counts import scale_examples
 
 HOUR_MS = 3_600_000

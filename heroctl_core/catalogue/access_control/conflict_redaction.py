@@ -13,7 +13,7 @@ from typing import Final
 
 from ... import recorded_phrases
 from ...base.callbacks import GuardedFuture
-from ...base.json_text import HIDDEN
+from ...base.redaction import HIDDEN
 from ...errors import Conflict
 from ...state import acl_commands as acl
 from ...state.commands import DeleteJob, PutIngress, Transaction

@@ -13,7 +13,7 @@ from fnmatch import fnmatchcase
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
-from ...base.json_text import HIDDEN
+from ...base.redaction import HIDDEN
 from ...errors import CommandRejected
 from ...state.acl import ALLOW_ALL_RULE, BOOTSTRAP
 from ...state.acl_commands import (

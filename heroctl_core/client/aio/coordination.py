@@ -18,8 +18,7 @@ from ...base.properties import atomic_cached_property
 from ...base.service import attach_service
 from ...errors import LockLost, NotFound, UsageError
 from ..blocking.calls import ClientTransport
-from .locks import AsyncHandle, PendingEntry, acquire_lock, await_in_thread
-from .locks import AsyncLock as AsyncLock
+from .locks import AsyncHandle, AsyncLock, PendingEntry, acquire_lock, await_in_thread
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta, tzinfo

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final, TypedDict, cast
 
 from ...base import files
-from ...config.model import split_address
+from ...base.addresses import split_address
 from ...errors import Damaged, RecoveryError, UnsupportedVersion, UsageError
 from ..network.handshake import is_restore_id
 from . import header as headers

@@ -16,8 +16,9 @@ from heroctl_core.base.logged_errors import redact_exception
 from heroctl_core.base.redaction import redact
 from heroctl_core.orchestration.report import _sanitize
 from heroctl_core.raft.consensus.apply_failure import describe_error
-from heroctl_core.tasks.records import TaskRecord, TaskRun, TaskRunState
+from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.values.alerts import AlertProblem
+from heroctl_core.values.tasks import TaskRun, TaskRunState
 
 URL = "postgres://shop:Xq7example@db/shop"
 # The secret of each text is between « and ».

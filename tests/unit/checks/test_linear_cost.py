@@ -11,7 +11,8 @@ from heroctl_cli.terminal.tables import TableLayout
 from heroctl_core.alerts.alerts import LogChannel
 from heroctl_core.alerts.notifier import Evaluation, Notifier
 from heroctl_core.base.codec import NotCanonical, canonicalize
-from heroctl_core.base.json_text import HIDDEN, diff_fields
+from heroctl_core.base.json_text import diff_fields
+from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.config.documents import read_documents
 from heroctl_core.values.alerts import Alert, Severity
 from tests.harness.work import count_calls, measure_peak_bytes

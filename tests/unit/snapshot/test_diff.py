@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.base.codec import pack, pack_canonical
-from heroctl_core.base.json_text import HIDDEN
+from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import Damaged
 from heroctl_core.snapshot.diff import DiffSide, ObjectChange, diff

@@ -16,9 +16,9 @@ import pytest
 
 from heroctl_core.errors import CommandRejected, HeroctlError, LockLost, NotApplied
 from heroctl_core.tasks import runner
-from heroctl_core.tasks.records import TaskRun, TaskRunState
 from heroctl_core.tasks.runner import ActiveRun, TaskRunner
 from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan, build_plan
+from heroctl_core.values.tasks import TaskRun, TaskRunState
 from tests.harness.injectors.refused_threads import refuse_threads
 from tests.harness.polling import DEADLINE_S, wait
 

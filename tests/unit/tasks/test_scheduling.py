@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core.base.codec import pack_canonical, unpack
 from heroctl_core.base.schedule import Schedule
-from heroctl_core.tasks.records import RUNS_KEPT, LastLoss, TaskRecord, TaskRun, TaskRunState
+from heroctl_core.tasks.records import RUNS_KEPT, LastLoss, TaskRecord
 from heroctl_core.tasks.scheduling import (
     MAX_ATTEMPTS,
     MAX_SPARED,
@@ -22,6 +22,7 @@ from heroctl_core.tasks.scheduling import (
     request_manual_run,
     resume_schedule,
 )
+from heroctl_core.values.tasks import TaskRun, TaskRunState
 
 MINUTE_MS = 60_000
 HOUR_MS = 60 * MINUTE_MS
