@@ -2,7 +2,7 @@
 
 The state machine, permissions, archives, the API and the command line derive their tables from
 `KINDS`. Stored formats are not derived: command numbers, the order of an archive's standard
-sections and what older releases know are written out where they are used.
+sections and the schema of each command are written out where they are used.
 """
 
 from __future__ import annotations

@@ -207,7 +207,9 @@ def put_role(
     )
 
 
-_EXPIRY: Final = any_of(TIME, Schema(str, pattern="^[0-9]{1,6}[smhd]$"), INTEGER) | None
+_EXPIRY: Final = (
+    any_of(TIME, Schema(str, description="A duration, such as 90d or 1h30m."), INTEGER) | None
+)
 _FIRST_TOKEN: Final = Schema(
     TokenWrittenJson, required=["revision", "accessor", "token"], title="FirstToken"
 )

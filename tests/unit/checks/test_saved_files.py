@@ -76,6 +76,11 @@ FILES: dict[str, tuple[Callable[[Path], object], str, object]] = {
         'NOTE="open\nexport AWS_ACCESS_KEY_ID=id # c\nAWS_SECRET_ACCESS_KEY="a ;\\n$b" ; c\n',
         ("id", Secret("a ;\\n$b")),
     ),
+    "aws-quotes": (
+        read_credentials,
+        "AWS_ACCESS_KEY_ID='it's'\nAWS_SECRET_ACCESS_KEY=\"a\\\"\n",
+        ("it's", Secret("a\\")),
+    ),
 }  # fmt: skip
 # Windows editors add a byte order mark, and PowerShell writes UTF-16.
 ENCODINGS = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")
