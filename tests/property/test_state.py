@@ -57,7 +57,7 @@ def test_equal_commands_give_equal_machines(history: list[tuple[bytes, Stamp]]) 
     two = make_machine_with_notes()
     assert run(one, history) == run(two, history)
     assert read_contents(one) == read_contents(two)
-    assert one.dump().serialize_requests() == two.dump().serialize_requests()
+    assert one.dump().requests.to_bytes() == two.dump().requests.to_bytes()
     assert one.audit.to_bytes() == two.audit.to_bytes()
 
 
@@ -169,13 +169,13 @@ def test_raft_snapshot_carries_the_whole_state(
     dump = source.dump()
     target.load_dump(
         dump.view.rows(),
-        dump.serialize_requests(),
+        dump.requests.to_bytes(),
         dump.audit.to_bytes(),
         revision=dump.view.revision,
         epoch=dump.view.epoch,
         time_ms=dump.view.time_ms,
     )
-    assert target.dump().serialize_requests() == dump.serialize_requests()
+    assert target.dump().requests.to_bytes() == dump.requests.to_bytes()
     assert target.audit.to_bytes() == dump.audit.to_bytes()
     assert run(target, before + after) == run(source, before + after)
     assert read_contents(target) == read_contents(source)

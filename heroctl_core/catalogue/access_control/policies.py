@@ -14,8 +14,7 @@ from ...state.commands import Command
 from ...state.names import find_name_error
 from ...state.permissions import ACTIONS
 from ...values.deny_patterns import find_pattern_mistake
-from ...values.permissions import Policy, Rule, parse_stored_rules
-from ...values.permissions import Role as Role
+from ...values.permissions import Policy, Role, Rule, parse_stored_rules
 from ...values.rows import Written
 from ...values.value import V, build_row_value
 from ..reads import Fields

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from ...base.quoting import as_text
 from ...state.commands import Command, DeleteIngress, PutIngress
-from ...values.rows import IngressRoute as IngressRoute
-from ...values.rows import Written
+from ...values.rows import IngressRoute, Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..values import check_new_name, check_unambiguous, validate_expected_revision
 from ..writes import document_write

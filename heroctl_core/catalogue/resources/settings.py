@@ -6,8 +6,7 @@ from typing import Any
 
 from ...base.quoting import as_text
 from ...state.commands import Command, DeleteSetting, PutSetting, RevertSetting
-from ...values.rows import Setting as Setting
-from ...values.rows import Written, unwrap_setting
+from ...values.rows import Setting, Written, unwrap_setting
 from ...values.value import D, build_row_value
 from ..access_control.authorization import OPERATOR, Actor
 from ..access_control.command_permissions import check_write_permission

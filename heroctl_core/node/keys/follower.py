@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Protocol
 
 from ...base.clock import Clock
+from ...catalogue.records.declarations import KEY_STATE
 from ...config.model import Config
 from ...crypto.key_state import KeyState
 from ...crypto.keys import BackupKey
@@ -19,7 +20,7 @@ from ...raft.interface import RaftStatus
 from ...raft.network.credentials import DerivedTls, PeerCredentials, TlsCredentials, TlsSource
 from ...state.machine import StateMachine
 from .cache import read_key_cache, write_key_cache
-from .loading import NodeKeys, derive_proof_key, get_tls_source, read_key_record
+from .loading import NodeKeys, derive_proof_key, get_tls_source
 
 log = logging.getLogger("heroctl.keyring")
 
@@ -58,7 +59,7 @@ class KeyFollower:
     def attach(self, host: KeyHost) -> None:
         """Begin to follow the record of `host`, before its engine starts."""
         self._host = host
-        self._keys.read_record = lambda: read_key_record(host.machine)
+        self._keys.read_record = lambda: KEY_STATE.read_state(host.machine)
         self._apply(self._keys.state)
 
     def refresh(self) -> None:

@@ -23,7 +23,6 @@ from ...raft.datadir.old_files import infer_key_in_use
 from ...raft.datadir.stored_state import read_state_until_failure, read_stored_state
 from ...raft.network.authentication import PROOF_LABEL, Certificate
 from ...raft.network.credentials import DerivedTls, TlsCredentials, TlsFiles, TlsSource
-from ...state.machine import StateMachine
 from ...state.secrets import KEYRING_KEY
 from .cache import load_key_state, read_key_cache
 from .files import find_missing_key
@@ -177,11 +176,6 @@ class NodeKeys:
         return list(dict.fromkeys([self.wrapping, *self._by_id.values()]))
 
 
-def read_key_record(machine: StateMachine) -> KeyState | None:
-    """Return the cluster's record of its keys, or None if it has only ever had one."""
-    return KEY_STATE.read_state(machine)
-
-
 def read_node_keys(config: Config, data_dir: DataDirectory) -> NodeKeys:
     """Load the configured keys, generating one for a single node that has none.
 
@@ -243,7 +237,7 @@ def _infer_earlier_key_state(data_dir: DataDirectory, chain: Sequence[str]) -> K
     key_id = infer_key_in_use(header, machine)
     if key_id is None or key_id not in chain[1:]:
         return None
-    return KeyState(key_id, is_tentative=True).merge(read_key_record(machine), chain)
+    return KeyState(key_id, is_tentative=True).merge(KEY_STATE.read_state(machine), chain)
 
 
 def _load_wrapping_key(

@@ -132,7 +132,7 @@ class DumpReader:
         self._lookahead = self._read_frame()
 
     def read_request_table(self) -> bytes:
-        """Read the request table, in the format of `DumpState.serialize_requests`."""
+        """Read the request table, in the format of `RequestTable.to_bytes`."""
         return b"".join(self._iter_section_chunks(_REQUESTS))
 
     def read_audit_log(self) -> bytes:

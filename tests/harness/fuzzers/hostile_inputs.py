@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from heroctl_core.base import codec
 from heroctl_core.errors import NodeFault
-from heroctl_core.raft.consensus.inbound import FRAME_SCHEMAS
+from heroctl_core.raft.consensus.inbound import _FRAMES
 from heroctl_core.raft.datadir.header import Header, validate_hello_header
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
@@ -208,8 +208,9 @@ class PeerInputFuzzer:
         return None
 
     def _generate_frame(self) -> list[object]:
-        kind = self.rng.choice(sorted(FRAME_SCHEMAS))
-        return [kind, *(self._generate_value(schema) for schema in FRAME_SCHEMAS[kind])]
+        kind = self.rng.choice(sorted(_FRAMES))
+        _, schemas = _FRAMES[kind]
+        return [kind, *(self._generate_value(schema) for schema in schemas)]
 
     def _generate_value(self, schema: object) -> object:
         """Generate a value that usually matches the schema."""

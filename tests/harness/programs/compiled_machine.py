@@ -37,7 +37,7 @@ def replay_log(log: list[tuple[bytes, int, int]]) -> list[str]:
     events = machine.history.read_after(0, 10**6)
     return [
         *found,
-        *map(repr, [held, numbers, events, dump.serialize_requests(), dump.audit.to_bytes()]),
+        *map(repr, [held, numbers, events, dump.requests.to_bytes(), dump.audit.to_bytes()]),
     ]
 
 

@@ -143,7 +143,7 @@ def load_dump(dump: DumpState) -> StateMachine:
     machine.register([NOTES])
     machine.load_dump(
         view.rows(),
-        dump.serialize_requests(),
+        dump.requests.to_bytes(),
         dump.audit.to_bytes(),
         revision=view.revision,
         epoch=view.epoch,

@@ -20,7 +20,7 @@ from heroctl_core.errors import NodeFault
 from heroctl_core.node.keys.cache import load_key_state, read_key_cache
 from heroctl_core.node.keys.change import find_unready_members
 from heroctl_core.node.keys.follower import KeyFollower
-from heroctl_core.node.keys.loading import NodeKeys, derive_proof_key, read_key_record
+from heroctl_core.node.keys.loading import NodeKeys, derive_proof_key
 from heroctl_core.node.restores.offline import read_cluster_id
 from heroctl_core.raft.health.status import StatusSample, compute_staleness_s
 from heroctl_core.raft.interface import RaftStatus
@@ -240,7 +240,7 @@ class KeyWorld(GenerationWorld):
 
     def _check_keys(self, member: KeyMember) -> None:
         state = member.keys.state
-        record = read_key_record(member.machine)
+        record = KEY_STATE.read_state(member.machine)
         if member.node is None:
             return
         if _AGE[state.presented] > self._announced:

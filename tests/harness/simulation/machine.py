@@ -116,7 +116,7 @@ def load_dump(machine: M, state: DumpState) -> M:
     view = state.view
     machine.load_dump(
         view.rows(),
-        state.serialize_requests(),
+        state.requests.to_bytes(),
         state.audit.to_bytes(),
         revision=view.revision,
         epoch=view.epoch,

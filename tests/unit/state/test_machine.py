@@ -187,7 +187,7 @@ def test_expired_request_is_not_recorded() -> None:
     """Otherwise old requests could evict the outcomes of new ones."""
     driver = Driver()
     driver.send(put(), ago_ms=limits.REQUEST_AGE_MS + 1)
-    assert len(RequestTable.from_bytes(driver.machine.dump().serialize_requests())) == 0
+    assert len(RequestTable.from_bytes(driver.machine.dump().requests.to_bytes())) == 0
 
 
 def test_state_time_never_decreases() -> None:
@@ -249,7 +249,7 @@ def test_rejection_message_is_truncated(value: str) -> None:
     assert outcome.message.startswith("ingress x: port is ")
     assert len(outcome.message.encode()) <= limits.MESSAGE_BYTES
     assert outcome.message.endswith("...")
-    assert len(machine.dump().serialize_requests()) * limits.REQUEST_IDS < _DUMP_BYTES_MAX
+    assert len(machine.dump().requests.to_bytes()) * limits.REQUEST_IDS < _DUMP_BYTES_MAX
 
 
 def test_command_kind_numbers_are_stable() -> None:

@@ -81,7 +81,7 @@ def reload_from_dump(machine: StateMachine) -> StateMachine:
     rows = [(kind, key, row) for kind in view.kinds for key, row in view.items(kind)]
     other.load_dump(
         rows,
-        state.serialize_requests(),
+        state.requests.to_bytes(),
         state.audit.to_bytes(),
         revision=view.revision,
         epoch=view.epoch,

@@ -47,7 +47,7 @@ def test_any_value_in_any_field_has_an_outcome(kind: int) -> None:
             assert kind == CallExtension.kind and "needs extension" in defect.message
             continue
         if isinstance(outcome, Applied):  # Start again, so that the next case gets as far.
-            machine.dump().serialize_requests()
+            machine.dump().requests.to_bytes()
             machine = example_machine()
     load_dump(machine.dump())
 
@@ -95,7 +95,7 @@ def test_any_refusal_of_an_extension_survives_a_dump(
     outcome = apply_unchecked(machine, CallExtension.kind, ["accounts", 1, b""])
     assert outcome == Rejected(reason, message, 0)
     assert (
-        RequestTable.from_bytes(machine.dump().serialize_requests()).get_outcome(bytes(16))
+        RequestTable.from_bytes(machine.dump().requests.to_bytes()).get_outcome(bytes(16))
         == outcome
     )
 

@@ -6,13 +6,13 @@ import pytest
 
 from heroctl_core.catalogue.access_control.authorization import Actor, Rule
 from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.extensions.tables import ExtensionRow
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import CommandRejected
 from heroctl_core.state.extensions import CallStamp, Changes, Extension
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Applied
 from heroctl_core.state.table_view import TableView
+from heroctl_core.values.rows import ExtensionRow
 from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.watches import actor, take_changes
 

@@ -89,7 +89,7 @@ def test_snapshot_round_trips_the_whole_state(tmp_path: Path, jobs: int, size: i
         machine.epoch,
         machine.time_ms,
     )
-    assert copy.dump().serialize_requests() == machine.dump().serialize_requests()
+    assert copy.dump().requests.to_bytes() == machine.dump().requests.to_bytes()
     assert copy.audit.to_bytes() == machine.audit.to_bytes()
     assert copy.audit.number == jobs + 1
     assert loaded.header.configuration == b"the configuration"
@@ -126,7 +126,7 @@ def test_request_table_is_written_and_verified_without_a_copy_in_memory(tmp_path
         tracemalloc.stop()
     assert peak_bytes < (tmp_path / ref.name).stat().st_size / 2
     loaded = load_dump(tmp_path, ref, LINEAGE, pause=no_pause).machine
-    assert loaded.dump().serialize_requests() == machine.dump().serialize_requests()
+    assert loaded.dump().requests.to_bytes() == machine.dump().requests.to_bytes()
 
 
 def test_hash_that_falls_behind_holds_only_a_few_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
