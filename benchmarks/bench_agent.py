@@ -20,11 +20,11 @@ from typing import Final
 from benchmarks.helpers.process_memory import resident_mb
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
-from heroctl_cli.cluster.local_agents import LocalAgent
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.agents import LocalAgent
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.values.job_status import derive_status
+from heroctl_core.values.jobs.status import derive_status
 
 MACHINE: Final = "machine-1"
 JOBS: Final = [f"web-{number}" for number in range(5)]

@@ -21,10 +21,10 @@ from benchmarks.helpers.preloaded_state import CLUSTER, NEARLY_FULL, fill_direct
 from benchmarks.helpers.process_memory import peak_mb, reset_peak, resident_mb
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
+from heroctl_core import ControlPlane
+from heroctl_core.base.interpreter import freeze_gc, let_threads_alternate
 from heroctl_core.config.model import Backup, Cluster, Config, Node
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
 WRITERS: Final = 16
 SAVES: Final = scale(5, small=1)

@@ -27,10 +27,9 @@ from benchmarks.helpers.preloaded_state import CLUSTER, job_name, job_spec
 from benchmarks.helpers.process_memory import measure_peak_mb
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
-from heroctl_core import limits
+from heroctl_core import ControlPlane, limits
 from heroctl_core.base.codec import pack_canonical
 from heroctl_core.config.model import Backup, Continuous, Storage
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode

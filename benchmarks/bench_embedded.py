@@ -27,7 +27,7 @@ from benchmarks.helpers.write_workloads import (
     pipelined,
     prefixed,
 )
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core import ControlPlane
 
 RUNS: Final = scale(3, small=1)  # A virtual machine's speed changes from minute to minute.
 ROUNDS: Final = scale(5, small=1)

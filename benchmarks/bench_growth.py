@@ -19,8 +19,7 @@ from benchmarks.helpers.preloaded_state import job_name
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import VALUE, Put, blocking, pipelined
-from heroctl_core import limits
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core import ControlPlane, limits
 
 ROUNDS: Final = scale(3, small=1)
 ROWS: Final = scale({"10k": 10_000, "100k": 100_000, "1m": limits.ROWS}, small={"1k": 1000})

@@ -20,7 +20,7 @@ from benchmarks.helpers.cluster import run_in_new_process, run_on_leader
 from benchmarks.helpers.preloaded_state import job_name, small_spec
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core import ControlPlane
 
 ROUNDS: Final = scale(10, small=1)
 JOBS: Final = scale(20_000, small=200)

@@ -20,10 +20,10 @@ from benchmarks.helpers.process_memory import resident_mb
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import pipelined
+from heroctl_core import ControlPlane
+from heroctl_core.base.interpreter import freeze_gc, let_threads_alternate
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
-from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
 LOGGED: Final = scale(50_000, small=500)
 ROUNDS: Final = scale(3, small=1)

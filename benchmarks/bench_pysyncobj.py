@@ -27,7 +27,7 @@ from benchmarks.helpers.write_workloads import (
     pipelined,
     prefixed,
 )
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core import ControlPlane
 
 PIPELINED: Final = scale(20_000, small=200)
 SETTINGS: Final[dict[str, dict[str, Any]]] = {

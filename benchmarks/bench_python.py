@@ -19,9 +19,9 @@ from benchmarks.helpers.cluster import keep_to_one_core
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import VALUE, Put, blocking, medians, pipelined
+from heroctl_core import ControlPlane
 from heroctl_core.base import codec
-from heroctl_core.control_plane import ControlPlane
-from heroctl_core.interpreter import freeze_gc, let_threads_alternate
+from heroctl_core.base.interpreter import freeze_gc, let_threads_alternate
 
 ROUNDS: Final = scale(9, small=1)
 PIPELINED: Final = scale(30_000, small=500)

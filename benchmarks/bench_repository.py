@@ -33,12 +33,11 @@ from benchmarks.helpers.week_of_backups import (
     store_placeholders,
     write_config,
 )
-from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core import Client
+from heroctl_cli.local.cluster import LocalCluster
+from heroctl_core import Client, ControlPlane
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.config.flatten import to_json_tree
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import HeroctlError
 from heroctl_core.snapshot.archive import outline

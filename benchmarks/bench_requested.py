@@ -18,8 +18,8 @@ from benchmarks.helpers.cluster import TIMEOUT_S, Serving, run_in_new_process, w
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
 from heroctl_core import Client, ControlPlane
+from heroctl_core.base.interpreter import let_threads_alternate
 from heroctl_core.config.model import Backup, Storage
-from heroctl_core.interpreter import let_threads_alternate
 
 BACKUPS: Final = scale(100, small=2)
 TESTS: Final = scale(5, small=1)

@@ -38,8 +38,8 @@ from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
 from benchmarks.helpers.snapshot_rows import JOBS, SECRETS, etcd_rows
 from benchmarks.helpers.write_workloads import medians, prefixed
+from heroctl_core import ControlPlane
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Raft
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 
 ROUNDS: Final = 5

@@ -17,8 +17,8 @@ from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
 from heroctl_core import Client, Context, Job
 from heroctl_core.orchestration.report import MachineReport, ReplicaReport
-from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, Allocation
-from heroctl_core.values.job_status import derive_status
+from heroctl_core.values.jobs.allocation import ALLOCATIONS_PREFIX, Allocation
+from heroctl_core.values.jobs.status import derive_status
 
 MACHINES: Final = [f"machine-{number}" for number in range(scale(50, small=5))]
 JOBS: Final = [f"job-{number}" for number in range(scale(1000, small=10))]

@@ -30,9 +30,9 @@ from benchmarks.helpers.week_of_backups import (
     store_placeholders,
     write_config,
 )
+from heroctl_core import ControlPlane
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import StorageError
 from heroctl_core.snapshot.archive import outline

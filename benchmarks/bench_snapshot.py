@@ -21,8 +21,8 @@ from benchmarks.helpers.process_memory import peak_mb, reset_peak, resident_mb
 from benchmarks.helpers.report import Line, show
 from benchmarks.helpers.scale import scale
 from benchmarks.helpers.snapshot_rows import JOBS, SECRETS, etcd_rows
+from heroctl_core import ControlPlane
 from heroctl_core.config.model import Backup, Cluster, Config, Node
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 
 PROCESSES: Final = scale(3, small=1)

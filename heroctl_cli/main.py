@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from heroctl_core.base.interpreter import suspend_gc
+from heroctl_core.base.kinds import KINDS
 from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.errors import HeroctlError, Interrupted, UsageError
-from heroctl_core.interpreter import suspend_gc
-from heroctl_core.kinds import KINDS
 
 from .terminal import output, signals, streams, sudo
 from .terminal.sections import SectionedGroup, Sections
@@ -117,7 +117,7 @@ class LazyGroup(SectionedGroup):
             return None
         with suspend_gc():
             if not COMMANDS[cmd_name][0]:
-                from .resource import build_standard_group
+                from .commands.resource import build_standard_group
 
                 return build_standard_group(cmd_name)
             module = importlib.import_module(f"heroctl_cli.commands.{COMMANDS[cmd_name][0]}")

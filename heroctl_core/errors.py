@@ -29,8 +29,8 @@ from typing import Any, ClassVar, Final, Literal, Self
 
 from . import limits
 from .base.quoting import shorten
+from .base.recorded_phrases import describes_bug_in_apply, strip_location
 from .base.redaction import redact, redact_excerpt
-from .recorded_phrases import describes_bug_in_apply, strip_location
 
 REJECT_REASONS: Final = {
     # reason: (exit code, HTTP status)

@@ -23,15 +23,15 @@ from typing import TYPE_CHECKING, Final
 
 from . import limits
 from .base import portable
-from .base.ownership import chown_to_match_owner
+from .base.files.ownership import chown_to_match_owner
+from .base.interpreter import dedicate_process, freeze_gc, suspend_gc
 from .base.redaction import redact
 from .errors import HeroctlError, NodeFault
-from .interpreter import dedicate_process, freeze_gc, suspend_gc
 from .node.workers.environment import describe_environment
 from .node.workers.run_directory import NodeOutcome, NodeRequest, RunDirectory
 
 if TYPE_CHECKING:
-    from .control_plane import ControlPlane
+    from .node.control_plane import ControlPlane
 
 LINGER_S: Final = 30.0  # A server may recycle all of its workers at the same time.
 # Workers that read at startup fail until the state is restored, and their server may then give up.
@@ -86,7 +86,7 @@ def _detach_as_node(directory: RunDirectory) -> bool:
 def _open_node(directory: RunDirectory, request: NodeRequest) -> ControlPlane:
     # A process that loses the race for the lock exits without these slow imports.
     with suspend_gc():
-        from .control_plane import ControlPlane
+        from .node.control_plane import ControlPlane
         from .node.workers.request import load_extensions
         from .node.workers.sealed_arguments import unseal_arguments
 

@@ -16,9 +16,9 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis.internal.conjecture import providers
 
-from heroctl_core.base import process_end
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.local_ports import find_free_ports
+from heroctl_core.base.threads import process_end
 from tests.harness import default_tier
 from tests.harness.default_ports import claim_default_ports, forbid_default_ports
 from tests.harness.default_schedules import wait_out_default_schedules

@@ -16,7 +16,7 @@ from typing import Any, Final
 from benchmarks.helpers.preloaded_state import job_name
 from benchmarks.helpers.report import percentile
 from benchmarks.helpers.scale import scale
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core import ControlPlane
 from tests.harness.polling import wait
 
 VALUE: Final = {"v": "y" * 250}

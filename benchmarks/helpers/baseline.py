@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from benchmarks.helpers.wheels import WHEELS, build_environment, ensure_installed
-from tests.harness.releases import LATEST, unpack_release
+from tests.harness.releases import LATEST, alias_moved_modules, unpack_release
 
 T = TypeVar("T")
 Environment = dict[str, str]
@@ -38,7 +38,9 @@ def ensure_release_installed(version: str, *, is_pure: bool = False) -> Path:
     name = f"{version}-pure" if is_pure else version
     with tempfile.TemporaryDirectory(prefix="heroctl-bench-") as directory:
         unpack_release(Path(directory))
-        return ensure_installed(Path(directory), WHEELS / name, is_pure=is_pure)
+        installed = ensure_installed(Path(directory), WHEELS / name, is_pure=is_pure)
+    alias_moved_modules(installed)
+    return installed
 
 
 def order_for_round(sides: Sequence[T], number: int) -> Sequence[T]:

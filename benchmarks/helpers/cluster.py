@@ -16,16 +16,15 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from benchmarks.helpers.preloaded_state import CLUSTER, fill_directories
-from heroctl_core import Client
+from heroctl_core import Client, ControlPlane
+from heroctl_core.base.interpreter import freeze_gc, let_threads_alternate
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.flatten import to_json_tree
 from heroctl_core.config.model import Api, Backup, Cluster, Config, Limits, Log, Node, Raft, Tls
 from heroctl_core.config.yaml_text import dump
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto import pki
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import HeroctlError
-from heroctl_core.interpreter import freeze_gc, let_threads_alternate
 
 T = TypeVar("T")
 Workload = Callable[[ControlPlane], dict[str, Any]]

@@ -14,6 +14,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
+from heroctl_core import OPERATOR
 from heroctl_core.backup.continuous.capture import build_segment, capture_changes
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.naming.object_metadata import DIGEST, build_archive_record, build_metadata
@@ -21,8 +22,6 @@ from heroctl_core.backup.naming.timelines import _REPLACES_MAX
 from heroctl_core.backup.runs.save import build_manifest_header, write_view
 from heroctl_core.backup.storage.factory import CHANGES, CLAIMS
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
-from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.config.model import Backup, Continuous
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
@@ -31,6 +30,7 @@ from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, build_sign_
 from heroctl_core.recovery.facts import FinalState
 from heroctl_core.recovery.planning.revisions import choose_unused_revision
 from heroctl_core.recovery.source.claims import AUTOMATIC_CLAIM, build_claim_name
+from heroctl_core.services.catalogue import Catalogue
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import encode_segment
 from heroctl_core.state.cluster_commands import SaveSnapshot

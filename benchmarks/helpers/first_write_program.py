@@ -13,8 +13,8 @@ import sys
 import time
 from pathlib import Path
 
+from heroctl_core import ControlPlane
 from heroctl_core.config.model import Backup, Cluster, Config, Node
-from heroctl_core.control_plane import ControlPlane
 
 
 def main() -> None:

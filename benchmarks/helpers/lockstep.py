@@ -39,9 +39,9 @@ from benchmarks.helpers.write_workloads import make_value
 from heroctl_core import Client, ControlPlane
 from heroctl_core.base import codec
 from heroctl_core.base.clock import SystemClock
+from heroctl_core.base.interpreter import dedicate_process
 from heroctl_core.client.blocking import backend
 from heroctl_core.config.model import Backup
-from heroctl_core.interpreter import dedicate_process
 from heroctl_core.raft import runtime
 from heroctl_core.raft.network.transport import Transport
 from heroctl_core.server.http import dispatcher

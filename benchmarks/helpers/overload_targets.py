@@ -21,7 +21,7 @@ from benchmarks.helpers.cluster import serving
 from benchmarks.helpers.load_generator import Crowd, build_request
 from benchmarks.helpers.scale import scale
 from benchmarks.helpers.write_workloads import make_value
-from heroctl_cli.cluster.local_agents import enroll_machine
+from heroctl_cli.local.agents import enroll_machine
 from heroctl_core import Client
 from heroctl_core.config.model import Limits
 from heroctl_core.raft.leases.waiter_ids import PARK_S, make_waiter_id

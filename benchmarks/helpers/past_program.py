@@ -7,7 +7,7 @@ import sys
 import time
 
 from heroctl_core import ControlPlane
-from heroctl_core.catalogue.records.backup_records import LOCAL_PREFIX
+from heroctl_core.services.backup_records.backup_records import LOCAL_PREFIX
 from tests.harness.polling import wait
 
 

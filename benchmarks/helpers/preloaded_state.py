@@ -20,8 +20,8 @@ from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.limits import ROWS
 from heroctl_core.raft.datadir.directory import DataDirectory
-from heroctl_core.raft.dumps.writer import write_dump
 from heroctl_core.raft.log.entry_log import RaftLog
+from heroctl_core.raft.snapshots.writer import write_dump
 from heroctl_core.state.command_kinds import Command
 from heroctl_core.state.commands import AppendMetrics, PutJob, PutKeyring, PutSecret
 from heroctl_core.state.envelope import Envelope, encode

@@ -17,7 +17,7 @@ from itertools import count
 from typing import Final
 
 from heroctl_core import ControlPlane, HeroctlError
-from heroctl_core.catalogue.records.backup_records import LOCAL_PREFIX
+from heroctl_core.services.backup_records.backup_records import LOCAL_PREFIX
 
 _WRITE_EVERY_S: Final = 0.01
 _RUN_S: Final = 0.5

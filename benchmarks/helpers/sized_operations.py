@@ -24,8 +24,8 @@ from benchmarks.helpers.sized_cluster import (
 from benchmarks.helpers.sized_state import MB, SizedState, build_text
 from benchmarks.helpers.slow_link import SlowLink
 from heroctl_core import Client
-from heroctl_core.catalogue.records.backup_records import CopyState
 from heroctl_core.client.typed_api import TypedApi
+from heroctl_core.services.backup_records.backup_records import CopyState
 from heroctl_core.snapshot.archive import outline
 
 Figures = dict[str, float]

@@ -15,8 +15,8 @@ from typing import Final
 from benchmarks.helpers.lockstep import Lockstep, count_requests
 from benchmarks.helpers.write_workloads import make_value
 from heroctl_core import ControlPlane, generate_key_file
+from heroctl_core.base.interpreter import dedicate_process
 from heroctl_core.config.model import Backup, Continuous, Storage
-from heroctl_core.interpreter import dedicate_process
 
 _SAMPLES: Final = 100
 

@@ -11,7 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
 from benchmarks.helpers.report import percentile
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core import ControlPlane
 
 VALUE: Final = {"v": "x" * 250}
 WINDOW: Final = 2000

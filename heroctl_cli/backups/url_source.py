@@ -18,7 +18,7 @@ from heroctl_core.config.destinations import format_destination
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import ConfigError, FileFault, UsageError
 
-from ..cluster import local
+from ..local import this_machine
 from ..setup import destination
 from ..setup.keys import list_known_destinations, read_key_option
 from ..terminal import output
@@ -69,7 +69,7 @@ class UrlSource:
 
         keys = read_keys(key_files)
         if needs_key and not keys and _resolve_machine(()).key_files:
-            keys = local.load_readable_keys(())
+            keys = this_machine.load_readable_keys(())
         config = self.build_config(key_files)
         if keys:
             config = follow_moved_backups(config, keys)
@@ -80,20 +80,20 @@ class UrlSource:
         return BackupRepository.open(config, keys=keys)
 
 
-def _resolve_machine(key_files: tuple[Path, ...]) -> local.LocalMachine:
+def _resolve_machine(key_files: tuple[Path, ...]) -> this_machine.LocalMachine:
     """Return the local node. A URL must also work where the node's files are broken."""
     regular = tuple(filter(os.path.isfile, key_files))  # A pipe can be read only once.
     try:
-        return local.resolve_local_machine(None, regular, for_restore=True)
+        return this_machine.resolve_local_machine(None, regular, for_restore=True)
     except (ConfigError, FileFault):
-        return local.LocalMachine(Path(os.devnull), (), None)
+        return this_machine.LocalMachine(Path(os.devnull), (), None)
 
 
 def read_keys(files: tuple[Path, ...]) -> list[BackupKey]:
     """Read the kits of --key-file or HEROCTL_KEY_FILE, or else the key of an embedded node."""
     names = [*map(str, files)] or [*filter(None, [os.environ.get("HEROCTL_KEY_FILE")])]
     if not names and os.environ.get("HEROCTL_DATA_DIR") and not os.environ.get("HEROCTL_CONFIG"):
-        return local.load_readable_keys(()) if _resolve_machine(()).is_embedded else []
+        return this_machine.load_readable_keys(()) if _resolve_machine(()).is_embedded else []
     return [read_key_option(name) for name in names]
 
 

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from heroctl_core import Client
 from heroctl_core.base.listing_progress import describe_listing
-from heroctl_core.base.thread_pool import DaemonThreadPool
+from heroctl_core.base.threads.pool import DaemonThreadPool
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import CommandRejected, HeroctlError, NotApplied
 from heroctl_core.limits import FAIL_FAST_TIMEOUT_S

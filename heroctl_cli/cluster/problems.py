@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from heroctl_core.recorded_phrases import UNCONFIRMED, UNREACHABLE_MEMBER
+from heroctl_core.base.recorded_phrases import UNCONFIRMED, UNREACHABLE_MEMBER
 
 from .joining import JOIN_ALERT
 

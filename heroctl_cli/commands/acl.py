@@ -11,11 +11,11 @@ from heroctl_core.errors import REJECT_REASONS, UsageError
 
 from ..cluster import connection
 from ..cluster.names import add_name_argument
-from ..resource import build_resource_group
 from ..terminal import output
 from .acl_extend import extend_token
 from .acl_reset import print_bootstrap_token, reset_tokens
 from .acl_token_put import put_tokens
+from .resource import build_resource_group
 
 _DENIED_EXIT_CODE: Final = REJECT_REASONS["denied"][0]
 ACTIONS: Final = ("delete", "list", "read", "restore", "run", "save", "status", "write")

@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from heroctl_core.base.group_access import IDENTITY_FILE
-from heroctl_core.base.ownership import chown_to_match_owner
+from heroctl_core.base.files.group_access import IDENTITY_FILE
+from heroctl_core.base.files.ownership import chown_to_match_owner
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.model import Api
 from heroctl_core.errors import NotApplied, PartialCopy, Unreachable
 
-from ..cluster import connection, local
+from ..cluster import connection
+from ..local import this_machine
 from ..terminal import output
 
 if TYPE_CHECKING:
@@ -31,14 +32,14 @@ _STARTUP_TIMEOUT_S: Final = 10.0  # Enough time for an election and for running 
     "reset", help="Revoke all tokens and print a new bootstrap token. Run this on a node's machine."
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@local.data_dir_option
+@this_machine.data_dir_option
 @connection.add_connection_options
 def reset_tokens(addr: str | None, data_dir: Path | None, *, yes: bool) -> None:
     output.confirm("revoke every token of the cluster?", yes=yes)
     try:
         client = connection.connect(addr, data_dir=data_dir)
     except Unreachable:
-        machine = local.resolve_local_machine(data_dir)
+        machine = this_machine.resolve_local_machine(data_dir)
         if connection.is_cluster_specified(addr) or not machine.has_node:
             raise
         output.print_notice(
@@ -50,7 +51,7 @@ def reset_tokens(addr: str | None, data_dir: Path | None, *, yes: bool) -> None:
             print_bootstrap_token(TypedApi(client).reset_acl())
 
 
-def _reset_tokens_offline(machine: local.LocalMachine) -> TokenWrittenJson:
+def _reset_tokens_offline(machine: this_machine.LocalMachine) -> TokenWrittenJson:
     """Reset the tokens of a stopped node and return the new bootstrap token.
 
     This also works for an embedded node without a configuration file. The node runs for this one

@@ -10,7 +10,8 @@ import click
 from heroctl_core.errors import UsageError
 
 from ..backups import archives, stored_names
-from ..cluster import connection, local
+from ..cluster import connection
+from ..local import this_machine
 from ..terminal import output
 
 
@@ -20,13 +21,13 @@ from ..terminal import output
     "against that snapshot.",
 )
 @click.argument("file", required=False, type=stored_names.ArchiveParamType(allow_dash=True))
-@local.key_file_option
-@local.unencrypted_option
+@this_machine.key_file_option
+@this_machine.unencrypted_option
 @connection.add_read_options
 def verify_audit_log(
     addr: str | None, file: str | None, key_files: tuple[Path, ...], *, unencrypted: bool
 ) -> None:
-    from heroctl_core.catalogue.audit import verify_chain
+    from heroctl_core.services.audit import verify_chain
 
     head = (
         _read_audit_chain_head_from_archive(file, key_files, unencrypted=unencrypted)
@@ -51,7 +52,7 @@ def _read_audit_chain_head_from_archive(
     """
     from heroctl_core.snapshot.archive import open_archive
 
-    keys = local.resolve_local_machine(None, key_files).load_keys()
+    keys = this_machine.resolve_local_machine(None, key_files).load_keys()
     with (
         archives.provide_archive_file(file) as path,
         open_archive(path, keys, allow_unencrypted=unencrypted) as archive,

@@ -11,7 +11,8 @@ from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import Unreachable
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 
-from ..cluster import connection, local
+from ..cluster import connection
+from ..local import this_machine
 from ..terminal import output
 
 if TYPE_CHECKING:
@@ -44,16 +45,16 @@ def _run_backup_setup_checks(addr: str | None, path: Path | None) -> list[Diagno
         if path is None:
             with connection.connect(addr, timeout_s=TRANSFER_TIMEOUT_S) as client:
                 return TypedApi(client).examine_backups()["items"]
-        config = local.resolve_local_machine(None, config_file=path).config
+        config = this_machine.resolve_local_machine(None, config_file=path).config
     except Unreachable:
-        config = local.resolve_local_machine(None).config
+        config = this_machine.resolve_local_machine(None).config
         if connection.is_cluster_specified(addr) or config is None:
             raise
         output.print_notice(
             "no node is reachable: checking server.yaml locally, but not whether backups run"
         )
     # This imports every storage backend.
-    from heroctl_core.node.backups.doctor import examine_backup_setup
+    from heroctl_core.node.doctor.service import examine_backup_setup
 
     from ..setup.buckets import find_node_buckets
 

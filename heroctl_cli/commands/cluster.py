@@ -15,11 +15,13 @@ from heroctl_core.errors import NotFound, RecoveryError, Unreachable
 from ..backups.old_machines import declare_offline
 from ..backups.restores import read_confirmation
 from ..backups.status_report import warn_about_holds
-from ..cluster import connection, local
+from ..cluster import connection
 from ..cluster.long_requests import wait_for_node
 from ..cluster.names import add_name_argument
+from ..local import this_machine
 from ..terminal import output
-from .cluster_setup import bootstrap_cluster, join_cluster
+from .cluster_bootstrap import bootstrap_cluster
+from .cluster_join import join_cluster
 
 if TYPE_CHECKING:
     from heroctl_core.responses.cluster import MemberJson, StatusJson, TimeSyncJson
@@ -150,7 +152,7 @@ def _find_member_at(location: str, members: Sequence[MemberJson]) -> str | None:
     "destinations show that the cluster still runs or was also recovered elsewhere. A stopped "
     "node in --data-dir makes that check when it starts.",
 )
-@local.data_dir_option
+@this_machine.data_dir_option
 @connection.add_connection_options
 def _resume_cluster(addr: str | None, data_dir: Path | None, *, others_destroyed: bool) -> None:
     try:

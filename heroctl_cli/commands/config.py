@@ -51,8 +51,9 @@ from heroctl_core.node.keys.files import find_missing_key
 from heroctl_core.node.keys.loading import read_credentials
 from heroctl_core.recovery.shared_config import read_stored_shared_config
 
-from ..cluster import connection, local, local_node_check
-from ..cluster.local import config_option
+from ..cluster import connection
+from ..local import node_check, this_machine
+from ..local.this_machine import config_option
 from ..terminal import output
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ _OriginRow = tuple[str, Any, str]  # The key, value and origin that `show --orig
 @config_option
 @output.add_output_option
 def _check_config(path: Path) -> None:
-    node_result = local_node_check.request_check(path)
+    node_result = node_check.request_check(path)
     # Only the node can tell whether the service has a variable that this command does not have.
     loaded = load_with_origins(path, allow_unset=node_result is not None)
     for warning in loaded.warnings:
@@ -92,7 +93,7 @@ def _check_config(path: Path) -> None:
     # A key file that was overwritten would otherwise go unnoticed until the next start.
     if key_error := find_missing_key(loaded.config):
         raise key_error
-    config = local.add_shared_config(loaded.config)
+    config = this_machine.add_shared_config(loaded.config)
     for key in (*config.backup.encryption_key_file, config.secrets.key_file):
         if key is not None:
             load_key_file(key)
@@ -104,7 +105,7 @@ def _check_config(path: Path) -> None:
     warnings += node_result["warnings"] if node_result else []
     for warning in warnings:
         output.warn(warning)
-    if node_result and (restart_warning := local_node_check.require_reloadable(path, node_result)):
+    if node_result and (restart_warning := node_check.require_reloadable(path, node_result)):
         output.warn(restart_warning)
         warnings.append(restart_warning)
     result: dict[str, Any] = {"file": os.fspath(path), "warnings": [*loaded.warnings, *warnings]}
@@ -174,7 +175,7 @@ def _load_effective_config(path: Path) -> LoadedConfig:
     """Load server.yaml and add the values, and their origin, of the shared configuration."""
     # A variable that only the service has must not make this command fail.
     loaded = load_with_origins(path, allow_unset=True)
-    config = local.add_shared_config(loaded.config)
+    config = this_machine.add_shared_config(loaded.config)
     own = dict(flatten_config(loaded.config))
     shared = {
         key: "shared configuration"

@@ -12,21 +12,21 @@ from queue import SimpleQueue
 
 import click
 
-from heroctl_cli.cluster.local_agents import LocalAgent
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.agents import LocalAgent
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.base import portable
-from heroctl_core.base.files import create_directory, write_atomic
+from heroctl_core.base.files.atomic import create_directory, write_atomic
+from heroctl_core.base.files.group_access import remove_group_access
+from heroctl_core.base.files.secret_files import read_secret
 from heroctl_core.base.formatting import format_count, shell_quote
-from heroctl_core.base.group_access import remove_group_access
-from heroctl_core.base.secret_files import read_secret
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from heroctl_core.errors import Busy, Unreachable
 
 from ..cluster.connection import connect_to_first_reachable
-from ..cluster.local_dev import DEFAULT_NODE_COUNT, ENV_FILE_NAME, get_default_directory
 from ..cluster.selection import select_addresses
 from ..console import web
+from ..local.dev_directory import DEFAULT_NODE_COUNT, ENV_FILE_NAME, get_default_directory
 from ..terminal import output, signals
 
 _API_TIMEOUT_S = 10.0

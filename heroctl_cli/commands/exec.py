@@ -14,9 +14,9 @@ from heroctl_core.errors import HeroctlError, TooLarge, UsageError
 from heroctl_core.limits import KIB
 
 from ..cluster import connection
-from ..values.environment import add_mapping_options, assign_variables, parse_sources
-from ..values.outages import FirstReader, add_outage_options
-from ..values.selection import StoredValue
+from ..delivery.environment import add_mapping_options, assign_variables, parse_sources
+from ..delivery.outages import FirstReader, add_outage_options
+from ..delivery.selection import StoredValue
 
 # These hold or lead to this process's credentials, which the command must not inherit.
 _CREDENTIAL_VARIABLES: Final = (
@@ -77,8 +77,8 @@ def command(
     if not restart_on_change:
         _replace_process(arguments, environment)
     # Imported here so that a plain `exec` starts faster.
-    from ..values.changes import ChangeMonitor
-    from ..values.restarting import RestartingCommand
+    from ..delivery.changes import ChangeMonitor
+    from ..delivery.restarting import RestartingCommand
 
     later = reader.follow()
     monitor = ChangeMonitor(reader.open_client)

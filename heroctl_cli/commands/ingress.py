@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from ..resource import build_resource_group
-from .ingress_write import forget_proxy, write_ingress
+from .ingress_forget import forget_proxy
+from .ingress_write import write_ingress
+from .resource import build_resource_group
 
 command = build_resource_group(
     "ingress",

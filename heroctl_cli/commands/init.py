@@ -9,7 +9,7 @@ import click
 
 from heroctl_core.backup.inventory.destination_contents import predict_3_2_1_shortfalls
 from heroctl_core.backup.storage.s3_errors import adapt_hint_to_options
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.redaction import redact
 from heroctl_core.config import model
@@ -20,7 +20,8 @@ from heroctl_core.crypto.keys import generate_key
 from heroctl_core.errors import RecoveryError, StorageError, UsageError
 from heroctl_core.node.backups.destination_check import check_new_destinations
 from heroctl_core.node.first_start import refuse_while_members_dial
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline.setup import bootstrap_offline
+from heroctl_core.node.offline.state import DataDirStage, classify_data_dir
 from heroctl_core.recovery.shared_config import (
     apply_stored_shared_config,
     read_copy,
@@ -76,7 +77,7 @@ def create_cluster(
         if node.start:
             check_service_can_back_up(present)
         return
-    files.check_usable(offline.DataDirStage.BOOTSTRAPPED)
+    files.check_usable(DataDirStage.BOOTSTRAPPED)
     config = files.check_config(node.build_config(cluster, node.choose_address()))
     if config.raft.peers:
         raise RecoveryError(
@@ -110,7 +111,7 @@ def create_cluster(
     if not kit.exists():
         write_atomic(kit, kit_content, overwrite=False)
     shared = SharedConfig(backup=effective.backup)
-    offline.bootstrap(files.describe_node(config, key), exist_ok=True, shared=shared)
+    bootstrap_offline(files.describe_node(config, key), exist_ok=True, shared=shared)
     node.start_if_requested()
     steps = [
         f"move the recovery kit to a vault, because backups cannot be read without it: {kit}",
@@ -142,7 +143,7 @@ def _is_complete(present: model.Config) -> bool:
     data_dir = present.node.data_dir
     return (
         read_copy(data_dir) is not None
-        or offline.classify_data_dir(data_dir) is not offline.DataDirStage.BOOTSTRAPPED
+        or classify_data_dir(data_dir) is not DataDirStage.BOOTSTRAPPED
     )
 
 

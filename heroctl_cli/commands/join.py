@@ -14,7 +14,8 @@ from heroctl_core.config.model import Config
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, combine_keys, expand_keys, list_key_ids
 from heroctl_core.errors import RecoveryError, Unreachable, UsageError, WrongKey
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline.setup import join_offline
+from heroctl_core.node.offline.state import DataDirStage, read_cluster_id
 from heroctl_core.node.restores.probing import identify_member, probe_peers
 from heroctl_core.recovery.facts import ProbedPeer
 
@@ -45,7 +46,7 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
         if node.start:
             warn_about_service_backups(present)
         return
-    files.check_usable(offline.DataDirStage.EMPTY)
+    files.check_usable(DataDirStage.EMPTY)
     claims = identify_member(member)
     cluster = claims.cluster_name
     key_id = claims.key_id
@@ -73,7 +74,7 @@ def join_as_member(member: str, node: NodeOptions, *, if_needed: bool) -> None:
     config = add_peers(config, peer.members)
 
     files.write(key, config, KeyState(key_id, is_tentative=True))
-    offline.join(files.describe_node(config, key), member)
+    join_offline(files.describe_node(config, key), member)
     node.start_if_requested()
     summary = f"node {config.node.name} joins cluster {cluster} when its server starts"
     node.print_result(summary, config, ["check that it is a voter: heroctl status"])
@@ -123,7 +124,7 @@ def _check_same_cluster(member: str, present: Config) -> None:
         raise existing.build_mismatch_error("cluster", present.cluster.name, name)
     keys = existing.load_installed_keys(present)
     peer = _probe_member(member, present, keys)
-    own_id = offline.read_cluster_id(present.node.data_dir)
+    own_id = read_cluster_id(present.node.data_dir)
     if own_id not in (None, peer.cluster_id):
         raise existing.build_mismatch_error("cluster id", own_id, peer.cluster_id)
     if existing.is_joining(present):

@@ -19,8 +19,8 @@ from heroctl_core.errors import CommandRejected, LockLost, NotApplied, OutcomeUn
 from ..cluster import connection
 from ..cluster.names import add_name_argument
 from ..cluster.pages import fetch_pages
-from ..resource import build_watch_command
 from ..terminal import output, signals, under_lock
+from .resource import build_watch_command
 
 if TYPE_CHECKING:
     from heroctl_core.responses.resources import LockJson

@@ -19,8 +19,8 @@ from ..cluster.pages import fetch_pages
 from ..documents import reading
 from ..documents.checks import put_documents
 from ..documents.examples import CommandWithExample
-from ..resource import describe_empty_list
 from ..terminal import output
+from .resource import describe_empty_list
 
 if TYPE_CHECKING:
     from heroctl_core.responses.common import PageJson

@@ -6,7 +6,7 @@ secret put -f -` copies a secret together with its metadata.
 
 from __future__ import annotations
 
-from ..resource import build_resource_group
+from .resource import build_resource_group
 from .secret_reencrypt import reencrypt_secrets
 
 command = build_resource_group(

@@ -17,19 +17,19 @@ import click
 
 from heroctl_core.base import portable
 from heroctl_core.base.clock import Clock, SystemClock
-from heroctl_core.base.group_access import IDENTITY_FILE
+from heroctl_core.base.files.group_access import IDENTITY_FILE
+from heroctl_core.base.interpreter import dedicate_process, freeze_gc, suspend_gc
 from heroctl_core.config.flatten import diff_configs, merge_reloadable
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.model import Config
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, NodeFault, OutcomeUnknown, RecoveryError, UsageError
-from heroctl_core.interpreter import dedicate_process, freeze_gc, suspend_gc
 from heroctl_core.limits import RESERVED_FILES
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.node.keys.files import find_missing_key
 from heroctl_core.version import __version__
 
-from ..cluster.local import config_option
-from ..cluster.local_addresses import wait_for_addresses
+from ..local.addresses import wait_for_addresses
+from ..local.this_machine import config_option
 from ..terminal import logs, output, signals
 
 _NOTIFY_TIMEOUT_S: Final = 2.0  # An unresponsive service manager must not delay shutdown.

@@ -14,7 +14,7 @@ from typing import Final
 import click
 
 from heroctl_core.base import portable
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.errors import HeroctlError
 
 from ..cluster import connection

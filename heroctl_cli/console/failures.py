@@ -6,8 +6,8 @@ import re
 from dataclasses import dataclass, replace
 from typing import Final
 
+from heroctl_core.base.recorded_phrases import describe_as_refused_write, strip_stale_read_hint
 from heroctl_core.errors import Denied, HeroctlError, NotFound, OutcomeUnknown, Unreachable
-from heroctl_core.recorded_phrases import describe_as_refused_write, strip_stale_read_hint
 
 from .page import ConsolePage
 

@@ -9,11 +9,11 @@ from tempfile import TemporaryFile
 from typing import Final, Literal
 
 from heroctl_core import Client
-from heroctl_core.base.files import wrap_os_errors
+from heroctl_core.base.files.os_errors import wrap_os_errors
+from heroctl_core.base.kinds import EXTRA_SECTIONS
 from heroctl_core.base.user import find_temp_dir
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import RecoveryError
-from heroctl_core.kinds import EXTRA_SECTIONS
 from heroctl_core.limits import TRANSFER_TIMEOUT_S
 from heroctl_core.responses.cluster import AuditRecordJson
 from heroctl_core.responses.restores import LossJson, PlanJson

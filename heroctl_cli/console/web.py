@@ -18,7 +18,7 @@ from threading import Thread
 from typing import Any, Final, cast
 
 from heroctl_core import Client
-from heroctl_core.base.file_limit import EXHAUSTED, accept_failures
+from heroctl_core.base.files.file_limit import EXHAUSTED, accept_failures
 from heroctl_core.errors import Busy
 from heroctl_core.limits import MIB
 

@@ -14,9 +14,9 @@ from typing import Any, Final
 from heroctl_core import Client, limits, parse_problem
 from heroctl_core.base.batching import split_into_batches
 from heroctl_core.base.formatting import format_count
+from heroctl_core.base.recorded_phrases import strip_location
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import CommandRejected, HeroctlError
-from heroctl_core.recorded_phrases import strip_location
 
 from ..cluster.rows import ProgressCallback, RowKey, ignore_progress
 from ..terminal import output

@@ -8,7 +8,7 @@ from typing import Any, Final
 import click
 
 from heroctl_core.base.clock import rfc3339
-from heroctl_core.kinds import KINDS
+from heroctl_core.base.kinds import KINDS
 
 _TIME_OFFSETS_S: Final = {"AN_HOUR_AGO": -3600, "IN_A_YEAR": 365 * 86_400}
 

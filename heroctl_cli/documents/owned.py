@@ -22,8 +22,8 @@ from functools import cache
 
 from heroctl_core import Client
 from heroctl_core.base.formatting import format_count, quote_last_argument
+from heroctl_core.base.kinds import KINDS
 from heroctl_core.errors import CommandRejected, RecoveryError, UsageError
-from heroctl_core.kinds import KINDS
 
 from ..cluster.rows import read_rows
 from .plan import PlanStep, sort_by_dependency

@@ -37,7 +37,7 @@ from heroctl_core.config.destinations import format_destination
 from heroctl_core.config.model import Config, Storage
 from heroctl_core.errors import ObjectMissing, StorageDenied, StorageError
 
-from ..cluster.local_arguments import load_aws_defaults
+from ..local.arguments import load_aws_defaults
 from ..terminal import output
 from .bucket_routes import (
     get_endpoint,
@@ -203,7 +203,7 @@ def _warn_if_endpoint_is_unused(route: Storage, expected: str, shell: AwsDefault
 
 
 def _try_route(route: Storage, probe: Probe) -> _Attempt:
-    from heroctl_core.node.backups.doctor import INTERACTIVE_RETRY_POLICY  # This import is slow.
+    from heroctl_core.node.doctor.service import INTERACTIVE_RETRY_POLICY  # This import is slow.
 
     try:
         probe(open_storage(route, INTERACTIVE_RETRY_POLICY))

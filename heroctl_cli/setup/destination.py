@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from heroctl_core.base import secret_files
+from heroctl_core.base.files import secret_files
 from heroctl_core.base.text import decode, find_character_error
 from heroctl_core.config.destinations import (
     format_destination,
@@ -184,7 +184,7 @@ def list_clusters(storage: Storage) -> set[str]:
     from heroctl_core.backup.naming.names import parse_archive_name
     from heroctl_core.backup.storage.factory import open_storage
     from heroctl_core.backup.storage.watchdog import Watchdog
-    from heroctl_core.node.backups.doctor import INTERACTIVE_RETRY_POLICY
+    from heroctl_core.node.doctor.service import INTERACTIVE_RETRY_POLICY
 
     opened = open_storage(storage, INTERACTIVE_RETRY_POLICY)
     if storage.type == "local":  # Unlike a bucket, a network mount has no timeout of its own.
@@ -197,7 +197,7 @@ def _list_deleted_clusters(storage: Storage) -> set[str]:
     """Return the names of the clusters of which a versioned bucket keeps former snapshots."""
     from heroctl_core.backup.naming.names import parse_archive_name
     from heroctl_core.backup.storage.factory import open_storage
-    from heroctl_core.node.backups.doctor import INTERACTIVE_RETRY_POLICY
+    from heroctl_core.node.doctor.service import INTERACTIVE_RETRY_POLICY
 
     try:
         versions = list(open_storage(storage, INTERACTIVE_RETRY_POLICY).list_versions())

@@ -15,17 +15,19 @@ from click.core import ParameterSource
 
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.interpreter import suspend_gc
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import RecoveryError, UsageError
-from heroctl_core.interpreter import suspend_gc
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.settings import LocalSettings
+from heroctl_core.node.offline.state import DataDirStage, classify_data_dir
 from heroctl_core.node.restores.probing import probe_peers
 from heroctl_core.recovery.facts import RestoreOptions, StoredEnds
 from heroctl_core.recovery.planning.content import ArchiveContent
 from heroctl_core.recovery.planning.plan_json import serialize_plan
 
 from ..backups import old_machines, possible_loss, restores, states
-from ..cluster.local_arguments import find_embedded_node
+from ..local.arguments import find_embedded_node
 from .keys import merge_kits, read_key_option
 
 if TYPE_CHECKING:
@@ -54,7 +56,7 @@ class EmbeddedFiles:
                     f"{parameter.opts[0]} and --data-dir cannot be used together",
                     hint="the program passes its address and settings to open() or connect()",
                 )
-        if offline.classify_data_dir(self.data_dir) is offline.DataDirStage.IN_USE:
+        if classify_data_dir(self.data_dir) is DataDirStage.IN_USE:
             raise RecoveryError(
                 f"{self.data_dir} is in use or has data: nothing was changed",
                 hint="to replace its state: heroctl snapshot restore --latest --force-bootstrap "
@@ -81,10 +83,10 @@ class EmbeddedFiles:
     ) -> PlanJson:
         """Restore `source` after confirmation. Return the report, or a dry run's plan."""
         ends = source.stored_ends or StoredEnds()
-        local = offline.LocalSettings(self.data_dir, [key], wrapping=key, find_ends=lambda: ends)
+        local = LocalSettings(self.data_dir, [key], wrapping=key, find_ends=lambda: ends)
         losses = possible_loss.list_reported()
         options = replace(options, archive_name=source.name, _possible_loss=losses)
-        with offline.open_restore(
+        with open_restore(
             source.path,
             local,
             options,

@@ -10,12 +10,12 @@ from typing import Final
 
 import click
 
-from heroctl_core.base.files import wrap_os_errors
+from heroctl_core.base.files.os_errors import wrap_os_errors
 from heroctl_core.config.load import load_for_command
 from heroctl_core.config.model import Config
 from heroctl_core.crypto.keys import BackupKey, expand_keys, load_key_file
 from heroctl_core.errors import RecoveryError, WrongKey
-from heroctl_core.node.restores.offline import check_not_removed
+from heroctl_core.node.offline.state import check_not_removed
 
 from ..terminal import output
 from .node_options import NodeOptions

@@ -9,7 +9,7 @@ from heroctl_core.config import model
 from heroctl_core.errors import NoKey
 from heroctl_core.node.keys.files import describe_embedded_node
 
-from ..cluster import local
+from ..local import this_machine
 
 
 def find_embedded_data_dir() -> Path | None:
@@ -17,7 +17,7 @@ def find_embedded_data_dir() -> Path | None:
     directory = os.environ.get("HEROCTL_DATA_DIR")
     if not directory or os.environ.get("HEROCTL_CONFIG"):
         return None
-    server = local.resolve_local_machine(None).config
+    server = this_machine.resolve_local_machine(None).config
     is_server = server is not None and server.node.data_dir.resolve() == Path(directory).resolve()
     return None if is_server else Path(directory)
 
@@ -25,10 +25,10 @@ def find_embedded_data_dir() -> Path | None:
 def find_node_config() -> model.Config | None:
     """Return the local node's configuration, as far as it is known, or None without a node."""
     if (data_dir := find_embedded_data_dir()) is None:
-        return local.resolve_local_machine(None).config
+        return this_machine.resolve_local_machine(None).config
     if key_file := os.environ.get("HEROCTL_KEY_FILE"):
         return describe_embedded_node(data_dir, Path(key_file))
-    machine = local.resolve_local_machine(data_dir)
+    machine = this_machine.resolve_local_machine(data_dir)
     recorded = machine.key_files if machine.is_embedded else ()
     return describe_embedded_node(data_dir, next(iter(recorded), None))
 

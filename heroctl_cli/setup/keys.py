@@ -23,9 +23,12 @@ from typing import Final
 
 import click
 
-from heroctl_core.base.files import AtomicFile, read_private_file, wrap_os_errors, write_atomic
+from heroctl_core.base.files.atomic import AtomicFile, write_atomic
+from heroctl_core.base.files.os_errors import wrap_os_errors
+from heroctl_core.base.files.private_files import read_private_file
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.portable import IS_WINDOWS
+from heroctl_core.base.recorded_phrases import RECOVER_HINT
 from heroctl_core.base.text import TextParseError, decode
 from heroctl_core.config.aws_defaults import AwsDefaults
 from heroctl_core.config.destinations import format_recover_command, parse_destination
@@ -45,10 +48,9 @@ from heroctl_core.crypto.keys import (
 from heroctl_core.errors import FileFault, NoKey, UsageError
 from heroctl_core.node.keys.cache import choose_offline_backup_key, read_key_cache
 from heroctl_core.node.keys.files import find_missing_key
-from heroctl_core.recorded_phrases import RECOVER_HINT
 
-from ..cluster import local
-from ..cluster.local_arguments import list_embedded_destinations, load_aws_defaults
+from ..local import this_machine
+from ..local.arguments import list_embedded_destinations, load_aws_defaults
 from ..terminal import output
 from .key_node import find_embedded_data_dir
 
@@ -160,7 +162,7 @@ def read_external_copy(copy: str) -> BackupKey:
     A file that only an embedded node's arguments name gives a warning, because scripts pass it.
     """
     key = read_backup_key(copy)
-    machine = local.resolve_local_machine(None)
+    machine = this_machine.resolve_local_machine(None)
     if not is_own_key_file(copy, machine.key_files):
         return key
     if not machine.is_embedded or os.environ.get("HEROCTL_KEY_FILE"):
@@ -348,7 +350,7 @@ def list_read_destinations() -> list[list[Storage]]:
     return list(click.get_current_context().meta.get(_READ_DESTINATIONS, []))
 
 
-def list_known_destinations(machine: local.LocalMachine) -> list[list[Storage]]:
+def list_known_destinations(machine: this_machine.LocalMachine) -> list[list[Storage]]:
     """Return the destinations of the local node, and then those of each kit of this command."""
     own = [] if machine.config is None else list(machine.config.backup.storage)
     if own and (aws := load_aws_defaults(machine.data_dir)):
@@ -367,7 +369,7 @@ def _parse_kit_destinations(text: str, given: Storage | None) -> list[Storage]:
     return storages
 
 
-def suggest_recover(machine: local.LocalMachine, options: str = "") -> str:
+def suggest_recover(machine: this_machine.LocalMachine, options: str = "") -> str:
     """Return the hint for a machine that knows no destination, with the URL if a kit is at hand."""
     beside = [path.with_name(KIT_FILE_NAME) for path in machine.key_files]
     for kit in (*machine.key_files, *beside):

@@ -21,14 +21,14 @@ from heroctl_core.base.formatting import shell_quote
 from heroctl_core.config.model import DEFAULT_CONFIG_FILE, Config
 from heroctl_core.crypto.keys import BackupKey, load_key_file
 from heroctl_core.errors import ArchiveError, ConfigError, RecoveryError, UsageError
-from heroctl_core.node.restores.offline import DataDirStage
+from heroctl_core.node.offline.state import DataDirStage
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.restored_settings import restores_shared_config
 from heroctl_core.recovery.shared_config import read_archived_shared_config
 from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import old_machines, states
-from ..cluster.local import LocalMachine
+from ..local.this_machine import LocalMachine
 
 if TYPE_CHECKING:
     from heroctl_core.responses.restores import PlanJson

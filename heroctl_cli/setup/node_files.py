@@ -17,7 +17,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from heroctl_core.base.files import AtomicFile, create_directory, wrap_os_errors
+from heroctl_core.base.files.atomic import AtomicFile, create_directory
+from heroctl_core.base.files.os_errors import wrap_os_errors
 from heroctl_core.config import model
 from heroctl_core.config.documents import read_documents, read_text_file
 from heroctl_core.config.peers import name_peers
@@ -26,7 +27,8 @@ from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, format_key_file, list_key_ids, load_key_file
 from heroctl_core.errors import FileFault, RecoveryError, WrongKey
 from heroctl_core.node.keys.cache import write_key_cache
-from heroctl_core.node.restores.offline import DataDirStage, LocalSettings, classify_data_dir
+from heroctl_core.node.offline.settings import LocalSettings
+from heroctl_core.node.offline.state import DataDirStage, classify_data_dir
 
 from .keys import merge_kits, read_key_option
 

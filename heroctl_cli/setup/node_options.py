@@ -15,9 +15,9 @@ from typing import Any, Final, TypeVar
 import click
 
 from heroctl_core.base.addresses import WILDCARD_HOSTS, describe_loopback_alias, split_address
-from heroctl_core.base.files import has_systemd_unit
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.portable import require_posix
+from heroctl_core.base.systemd import has_systemd_unit
 from heroctl_core.config import model
 from heroctl_core.config.peers import derive_node_name
 from heroctl_core.crypto.keys import BackupKey

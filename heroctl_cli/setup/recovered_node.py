@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.interpreter import suspend_gc
 from heroctl_core.config import model
 from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.config.load import load_for_command
@@ -15,9 +16,8 @@ from heroctl_core.config.shared import SharedConfig, seal_shared_config
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import BackupKey, list_key_ids
 from heroctl_core.errors import ConfigError, Damaged, FileFault, NoKey, UsageError, WrongKey
-from heroctl_core.interpreter import suspend_gc
 from heroctl_core.node.keys.cache import list_ca_warnings
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline.restore import open_restore
 from heroctl_core.node.restores.probing import probe_peers
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.confirmation_rules import CONFIRM_COMMAND
@@ -207,7 +207,7 @@ def set_up_and_restore(
         local = replace(local, find_ends=lambda: ends)
     else:  # With a configuration, the restore lists the archive's destinations itself.
         local = replace(local, config=config, note=output.print_notice)
-    with offline.open_restore(
+    with open_restore(
         source.path,
         local,
         replace(

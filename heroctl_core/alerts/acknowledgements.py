@@ -7,9 +7,9 @@ from dataclasses import replace
 from hashlib import sha256
 from typing import Final
 
-from ..catalogue.access_control.authorization import Actor
-from ..catalogue.records.backup_store import Backups
-from ..catalogue.records.declarations import ACKNOWLEDGEMENTS
+from ..services.access_control.authorization import Actor
+from ..services.backup_records.backup_store import Backups
+from ..services.backup_records.declarations import ACKNOWLEDGEMENTS
 from ..values.alerts import Acknowledgement, Alert
 
 TOKEN_ALERTS: Final = ("token_expires", "token_expired")

@@ -8,7 +8,7 @@ from ..base.redaction import redact_excerpt
 from ..values.alerts import AlertProblem, ProblemsBySubject
 
 if TYPE_CHECKING:
-    from ..catalogue.catalogue import Catalogue
+    from ..services.catalogue import Catalogue
     from .facts import AlertFacts
 
 _RIVAL: Final = "two agents use this name, so one takes no orders; stop it, or enroll it separately"
@@ -18,7 +18,7 @@ _CHARACTERS: Final = 600
 
 def read_agent_warnings(catalogue: Catalogue, now_ms: int) -> dict[str, list[str]]:
     """Return the warnings of each machine from this node's local state."""
-    from ..values.allocation import RIVAL_NAME, RIVAL_REFRESH_S, RUNNING_PREFIX
+    from ..values.jobs.allocation import RIVAL_NAME, RIVAL_REFRESH_S, RUNNING_PREFIX
 
     warnings: dict[str, list[str]] = {}
     # A catalog without jobs to run may be large, and has no agents.

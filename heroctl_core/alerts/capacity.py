@@ -15,8 +15,8 @@ from .facts import ExpiringToken, LimitUsage
 from .limit_rules import MEMORY, WARNING_FRACTION
 
 if TYPE_CHECKING:
-    from ..catalogue.access_control.acl import Acl
     from ..raft.interface import Replicator
+    from ..services.access_control.acl import Acl
 
 # The sizing rule asks for more than a small container has even without any data. Such a node runs
 # well with a state below this size, and deleting data could not end its alert.

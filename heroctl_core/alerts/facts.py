@@ -6,16 +6,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from ..catalogue.records.backup_records import Archive, RestoreTest, Run
-from ..catalogue.records.collisions import Collision
-from ..catalogue.records.damage import DamageFinding
-from ..catalogue.records.earlier_cluster import EarlierCluster
-from ..catalogue.records.record_types import FormerDestination, MissedWrites
 from ..crypto.renewal import Renewal
+from ..services.backup_records.backup_records import Archive, RestoreTest, Run
+from ..services.backup_records.collisions import Collision
+from ..services.backup_records.damage import DamageFinding
+from ..services.backup_records.earlier_cluster import EarlierCluster
+from ..services.backup_records.record_types import FormerDestination, MissedWrites
 from ..values.tasks import Task
 
 if TYPE_CHECKING:
-    from ..values.job_status import JobStatus
+    from ..values.jobs.status import JobStatus
 
 HOUR_MS: Final = 3_600_000
 

@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from ..catalogue.records.backup_store import Backups
-from ..catalogue.records.declarations import MEMBERS
-from ..catalogue.records.record_types import KnownMembers
 from ..errors import NotApplied, OutcomeUnknown
+from ..services.backup_records.backup_store import Backups
+from ..services.backup_records.declarations import MEMBERS
+from ..services.backup_records.record_types import KnownMembers
 from .message import Episode
 
 _ALERT_NAME: Final = "member_joined"

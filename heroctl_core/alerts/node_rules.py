@@ -7,9 +7,9 @@ from typing import Final
 
 from .. import limits
 from ..base.clock import rfc3339
-from ..base.files import is_nearly_full
+from ..base.files.disk_usage import is_nearly_full
 from ..base.formatting import format_age, format_count, format_latency, format_size
-from ..catalogue.records.backup_store import NEW_MEMBER_MS
+from ..services.backup_records.backup_store import NEW_MEMBER_MS
 from ..values.alerts import AlertProblem, ProblemsBySubject
 from .facts import AlertFacts
 

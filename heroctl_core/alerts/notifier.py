@@ -18,7 +18,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from ..base.files import read_private_file, wrap_os_errors, write_atomic
+from ..base.files.atomic import write_atomic
+from ..base.files.os_errors import wrap_os_errors
+from ..base.files.private_files import read_private_file
 from ..base.redaction import redact
 from ..errors import FileFault, HeroctlError
 from ..values.alerts import Alert, Severity

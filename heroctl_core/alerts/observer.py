@@ -17,16 +17,22 @@ from ..backup.health.restore_test_history import (
 )
 from ..backup.health.safety import read_evidence
 from ..base.clock import DAY_MS, is_future_dated
-from ..base.files import runs_in_systemd_unit, wrap_os_errors
+from ..base.files.os_errors import wrap_os_errors
 from ..base.isolation import Isolation
-from ..catalogue.coordination.tasks import Tasks
-from ..catalogue.records.backup_records import filter_copies, list_active_locations
-from ..catalogue.records.backup_store import Backups as Records
-from ..catalogue.records.collisions import read_collision
-from ..catalogue.records.declarations import CONFLICT, FORMER_DESTINATIONS, MEMBERS, MISSED_WRITES
-from ..catalogue.records.earlier_cluster import read_earlier_cluster
+from ..base.systemd import runs_in_systemd_unit
 from ..config.model import Backup
 from ..raft.interface import Mode, RaftStatus, Replicator
+from ..services.backup_records.backup_records import filter_copies, list_active_locations
+from ..services.backup_records.backup_store import Backups as Records
+from ..services.backup_records.collisions import read_collision
+from ..services.backup_records.declarations import (
+    CONFLICT,
+    FORMER_DESTINATIONS,
+    MEMBERS,
+    MISSED_WRITES,
+)
+from ..services.backup_records.earlier_cluster import read_earlier_cluster
+from ..services.coordination.tasks import Tasks
 from ..state.names import TASK_LOCK_PREFIX
 from ..state.rows import LOCKS
 from .facts import (
@@ -41,9 +47,9 @@ from .facts import (
 
 if TYPE_CHECKING:
     from ..base.schedule import Schedule
-    from ..catalogue.records.damage import DamageFinding
     from ..crypto.renewal import Renewal
-    from ..values.job_status import JobStatus
+    from ..services.backup_records.damage import DamageFinding
+    from ..values.jobs.status import JobStatus
 
 T = TypeVar("T")
 

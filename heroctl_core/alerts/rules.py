@@ -19,7 +19,7 @@ from typing import Final
 from ..base.formatting import quote_last_argument
 from ..base.isolation import Isolation
 from ..base.redaction import redact
-from ..catalogue.records.collisions import ACCEPT_COMMAND, RESTORE_COMMAND
+from ..services.backup_records.collisions import ACCEPT_COMMAND, RESTORE_COMMAND
 from ..values.alerts import Alert, AlertProblem, ProblemsBySubject, Severity, format_action
 from . import backup_rules as backups
 from . import job_rules as jobs

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from ..catalogue.access_control.authorization import Actor
+from ..services.access_control.authorization import Actor
 from ..values.alerts import Alert
 
 # These alerts reveal only what the member list and the node's mode show to every token.

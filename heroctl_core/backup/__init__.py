@@ -3,7 +3,7 @@
 Invariants:
 
 - The stored objects are the source of truth. The replicated records
-  (`catalogue/records/declarations.py`) are an index of them, and a restore needs none.
+  (`services/backup_records/declarations.py`) are an index of them, and a restore needs none.
 - A snapshot is verified before it is uploaded, and confirmed before an older one is deleted.
 - Retention deletes only objects with the cluster's name and id, and none at a destination while
   another history of the cluster is stored.
@@ -14,7 +14,7 @@ Invariants:
 One scheduled backup:
 
 1. `runs/scheduler.py` finds on the leader that a run is due, and commits it. A restored cluster
-   first waits to be confirmed; `catalogue/records/active_leader.py` says why.
+   first waits to be confirmed; `services/backup_records/active_leader.py` says why.
 2. `conflicts/collisions.py` refuses the run, and all uploads, if a destination has a state of this
    timeline that the cluster does not have.
 3. `runs/save.py` writes and verifies the snapshot, and `runs/run.py` records it.

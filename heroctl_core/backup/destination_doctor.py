@@ -21,7 +21,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ..base.clock import DAY_MS, Clock, is_future_dated, rfc3339
-from ..base.files import is_nearly_full, wrap_os_errors
+from ..base.files.disk_usage import is_nearly_full
+from ..base.files.os_errors import wrap_os_errors
 from ..base.formatting import format_age, format_count, format_size
 from ..base.mapped_buffer import MappedBuffer
 from ..base.schedule import Schedule

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..catalogue.records.backup_records import CopyState
-from ..catalogue.records.backup_store import Backups
-from ..catalogue.records.declarations import VISIBILITY
 from ..errors import StorageError
 from ..raft.interface import Replicator
+from ..services.backup_records.backup_records import CopyState
+from ..services.backup_records.backup_store import Backups
+from ..services.backup_records.declarations import VISIBILITY
 from .destination_doctor import Finding, Level, ok_finding
 from .storage.base import BackupStorage
 

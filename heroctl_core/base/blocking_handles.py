@@ -22,8 +22,8 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from ..errors import UsageError
-from .thread_starts import start_or_run
-from .threads import create_library_thread
+from .threads.library_threads import create_library_thread
+from .threads.starts import start_or_run
 
 if TYPE_CHECKING:
     import asyncio

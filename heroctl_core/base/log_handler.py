@@ -18,7 +18,7 @@ from typing import Final
 from .. import limits
 from . import portable
 from .batching import split_into_batches
-from .threads import create_library_thread
+from .threads.library_threads import create_library_thread
 
 _FLUSH_TIMEOUT_S: Final = 2.0
 _BATCH_S: Final = 0.005  # fewer wake-ups leave the GIL to the threads that serve requests

@@ -15,7 +15,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
 from . import portable
-from .mounts import unescape_mount_path
+from .files.mounts import unescape_mount_path
 
 _REFRESH_S: Final = 5
 _V1_INHERITED_LIMIT: Final = re.compile(r"^hierarchical_memory_limit (\d+)$", re.MULTILINE)

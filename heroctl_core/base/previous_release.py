@@ -11,7 +11,7 @@ each entry with the code that sends it, and all code whose comment says "the pre
   (node/keys/change.py). Without them, its `heroctl key install` fails.
 - The prefix "2-" of a worker's fingerprint (node/workers/run_directory.py). Without it, its workers
   refuse to share the node.
-- `hidden` among the visibility rules in a cache's mark (catalogue/watching/subjects.py). Without
+- `hidden` among the visibility rules in a cache's mark (services/watching/subjects.py). Without
   it, a cache is reloaded whenever its client moves between the two releases.
 - The keys that the digest of a configuration omits at their defaults (config/flatten.py). With
   them, members of the two releases would warn that their configurations differ.

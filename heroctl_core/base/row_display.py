@@ -7,7 +7,7 @@ from typing import Any, TypedDict
 
 from .codec import unpack
 from .json_text import ValuePair, diff_fields, replace_non_json_values
-from .version_prefix import split_version_prefix
+from .typed.version_prefix import split_version_prefix
 
 
 class RowReadings(TypedDict, total=False):

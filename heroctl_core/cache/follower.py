@@ -10,10 +10,10 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Final, Generic, Protocol, TypeVar
 
-from ..base.forks import detect_fork, register_fork_cleanup
 from ..base.portable import seconds_since_boot
-from ..base.thread_starts import start_or_refuse
-from ..base.threads import create_library_thread
+from ..base.threads.forks import detect_fork, register_fork_cleanup
+from ..base.threads.library_threads import create_library_thread
+from ..base.threads.starts import start_or_refuse
 from ..errors import (
     CommandRejected,
     HeroctlError,

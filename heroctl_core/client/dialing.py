@@ -213,7 +213,7 @@ def convert_connect_error(error: OSError, target: NodeAddress, tls: ClientTls) -
 
 def _build_missing_socket_hint(path: Path) -> str | None:
     """Return a hint if a process runs the node in this directory, but has no socket open."""
-    from ..base.files import describe_lock_holder
+    from ..base.files.directory_locks import describe_lock_holder
 
     if path.exists() or (process := describe_lock_holder(path.parent)) is None:
         return None

@@ -212,7 +212,7 @@ def find_socket_paths(data_dir: Path | None = None) -> Iterator[Path]:
 
 def read_env_token() -> str | None:
     """Return the token from HEROCTL_TOKEN or HEROCTL_TOKEN_FILE, or None."""
-    from ..base.secret_files import parse_secret
+    from ..base.files.secret_files import parse_secret
 
     value = hide(os.environ.get("HEROCTL_TOKEN"))
     path = os.environ.get("HEROCTL_TOKEN_FILE")
@@ -226,7 +226,7 @@ def read_env_token() -> str | None:
 
 def read_token_file(path: Path, name: str) -> str:
     """Read a token file, or raise a ConfigError that mentions the setting `name`."""
-    from ..base.secret_files import read_secret
+    from ..base.files.secret_files import read_secret
 
     try:
         return extract_token(read_secret(path))

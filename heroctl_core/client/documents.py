@@ -13,9 +13,9 @@ from typing import Any, Final
 from ..base.clock import parse_optional_time, parse_rfc3339
 from ..base.codec import NotCanonical, canonicalize
 from ..base.formatting import describe_type
+from ..base.kinds import KINDS
 from ..base.quoting import quote
 from ..errors import CommandRejected
-from ..kinds import KINDS
 from ..state.outcome import StoredResult
 from ..tasks.records import parse_task_run
 from ..values.permissions import Policy, Role, Token, parse_stored_rules

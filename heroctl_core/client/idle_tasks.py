@@ -7,8 +7,8 @@ import threading
 from typing import Final
 
 from ..base.portable import seconds_since_boot
-from ..base.thread_starts import try_start
-from ..base.threads import create_library_thread
+from ..base.threads.library_threads import create_library_thread
+from ..base.threads.starts import try_start
 from ..errors import HeroctlError
 from .blocking.calls import ClientTransport
 from .blocking.watching import Watch

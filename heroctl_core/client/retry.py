@@ -15,6 +15,7 @@ from copy import copy
 from typing import Final, NoReturn
 
 from ..base.addresses import API_PORT
+from ..base.recorded_phrases import REQUEST_ID_LABEL
 from ..errors import (
     CommandRejected,
     Compacted,
@@ -25,7 +26,6 @@ from ..errors import (
     Overloaded,
     Unreachable,
 )
-from ..recorded_phrases import REQUEST_ID_LABEL
 from .dialing import LookupPending, NodeAddress
 from .response_parser import MalformedResponse
 from .wire import ClientRequest, ConnectFailed, ForeignResponse, ResponseLost

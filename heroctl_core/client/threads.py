@@ -6,8 +6,8 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
-from ..base.thread_starts import start_or_refuse, start_or_run
-from ..base.threads import create_library_thread
+from ..base.threads.library_threads import create_library_thread
+from ..base.threads.starts import start_or_refuse, start_or_run
 
 T = TypeVar("T")
 

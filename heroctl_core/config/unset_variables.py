@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ..interpreter import is_dedicated_process
+from ..base.interpreter import is_dedicated_process
 
 # These keys hold credentials, which operators often give to the service alone.
 DEFERRED_KEYS: Final = frozenset({"url", "access_key_id", "secret_access_key"})

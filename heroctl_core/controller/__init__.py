@@ -7,7 +7,7 @@ orchestrator is built on controllers. docs/how-to/controllers.md shows the API.
 A row changes
 -------------
 
-1. A program has started the controller (`catalogue/coordination/api.py`, `control`). With
+1. A program has started the controller (`services/coordination/api.py`, `control`). With
    `elect=True`, its loop runs only while it holds a lock (`controller/controller.py`, `_lead`).
 2. The thread that watches the row's prefix receives the change, and the user's function for that
    prefix maps it to keys (`controller/loop.py`, `_follow`).

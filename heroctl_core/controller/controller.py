@@ -10,10 +10,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Self
 
 from ..base.blocking_handles import BlockingHandle
-from ..base.forks import detect_fork
 from ..base.hosts import is_reloader_parent
-from ..base.thread_starts import try_start
-from ..base.threads import create_library_thread, join_threads
+from ..base.threads.forks import detect_fork
+from ..base.threads.library_threads import create_library_thread, join_threads
+from ..base.threads.starts import try_start
 from ..locks.shutdown import StoppingWork, wait_for_work
 from .context import ControllerBackend
 from .loop import ControllerSpec, ReconcileLoop, check_key

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from ..base.logged_errors import redact_exception
 from ..base.quoting import quote
-from ..base.thread_starts import start_or_refuse
-from ..base.threads import create_library_thread
+from ..base.threads.library_threads import create_library_thread
+from ..base.threads.starts import start_or_refuse
 from ..errors import HeroctlError, Overloaded, UsageError, WatchEnded
 from ..values.rows import Change
 from .context import ChangeStream, Context, ControllerBackend

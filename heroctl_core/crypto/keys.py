@@ -25,11 +25,11 @@ from cryptography.hazmat.primitives.keywrap import (
     aes_key_wrap,
 )
 
-from ..base import secret_files
-from ..base.files import write_atomic
+from ..base.files import secret_files
+from ..base.files.atomic import write_atomic
+from ..base.files.secret_files import find_paste_error, parse_secret
 from ..base.formatting import shell_quote
 from ..base.hidden_values import HiddenBytes, HiddenText, hide
-from ..base.secret_files import find_paste_error, parse_secret
 from ..base.text import from_base64
 from ..base.user import expand_own_home
 from ..errors import FileFault, NoKey, UsageError

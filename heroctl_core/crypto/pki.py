@@ -22,7 +22,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from .. import limits
 from ..base.addresses import is_host
-from ..base.files import create_directory, read_private_file, wrap_os_errors, write_atomic
+from ..base.files.atomic import create_directory, write_atomic
+from ..base.files.os_errors import wrap_os_errors
+from ..base.files.private_files import read_private_file
 from ..base.portable import IS_WINDOWS
 from ..base.text import check_name
 from ..errors import ConfigError, FileFault, UsageError

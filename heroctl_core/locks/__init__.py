@@ -2,13 +2,13 @@
 
 A lock has three parts. The state machine alone grants it (`state/locks.py`). The leader keeps its
 renewals and waiters in memory (`raft/leases/manager.py`). This package runs in the process that
-wants it, and reaches the other two through its own node (`catalogue/coordination/locks.py`,
+wants it, and reaches the other two through its own node (`services/coordination/locks.py`,
 `Leases`) or over HTTP (`client/remote_locks.py`). docs/how-to/coordination.md shows the API.
 
 A contended lock
 ----------------
 
-1. The caller asks for the lock (`catalogue/coordination/api.py`, `lock`), and tries once to acquire
+1. The caller asks for the lock (`services/coordination/api.py`, `lock`), and tries once to acquire
    it (`locks/acquisition.py`, `attempt`; `locks/session.py`, `try_acquire`).
 2. Another process holds it, so the caller becomes a waiter (`locks/session.py`, `enqueue`). The
    leader queues waiters in order of arrival (`raft/leases/lock_queues.py`).

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from typing import Final, Self
 
 from ..base.blocking_handles import BlockingHandle
-from ..base.forks import detect_fork
 from ..base.hosts import is_reloader_parent
 from ..base.logged_errors import redact_exception
-from ..base.thread_starts import start_or_refuse
-from ..base.threads import create_library_thread, join_threads
+from ..base.threads.forks import detect_fork
+from ..base.threads.library_threads import create_library_thread, join_threads
+from ..base.threads.starts import start_or_refuse
 from ..errors import HeroctlError, NotFound, UsageError
 from ..values.rows import HeldLock
 from .acquisition import LockRequest, check_lock_name

@@ -15,11 +15,11 @@ from typing import Any, Final, Self
 
 from .. import limits
 from ..base.blocking_handles import BlockingHandle, abandon_if_cancelled
-from ..base.forks import detect_fork
 from ..base.quoting import quote
 from ..base.service import Service
-from ..base.thread_starts import start_or_refuse
-from ..base.threads import create_library_thread, join_threads
+from ..base.threads.forks import detect_fork
+from ..base.threads.library_threads import create_library_thread, join_threads
+from ..base.threads.starts import start_or_refuse
 from ..errors import CommandRejected, Compacted, HeroctlError, Overloaded, SlowConsumer
 from ..values.rows import HeldLock
 from .acquisition import LockRequest, check_lock_name

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ..base.clock import SystemClock
-from ..base.files import wrap_os_errors
+from ..base.files.os_errors import wrap_os_errors
 from ..config.flatten import merge_reloadable
 from ..config.load import list_unset_keys, load, load_for_command
 from ..config.model import Config

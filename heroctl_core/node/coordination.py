@@ -5,20 +5,20 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from ..catalogue.accessors import CatalogueParts
-from ..catalogue.coordination.api import CoordinationMixin
 from ..errors import UsageError
+from ..services.accessors import CatalogueParts
+from ..services.coordination.api import CoordinationMixin
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from concurrent.futures import Future
 
-    from ..catalogue.access_control.authorization import Actor
-    from ..catalogue.catalogue import Catalogue
-    from ..catalogue.coordination.locks import Leases
-    from ..catalogue.coordination.tasks import Tasks
     from ..client.documents import Part
     from ..locks.election import Election
+    from ..services.access_control.authorization import Actor
+    from ..services.catalogue import Catalogue
+    from ..services.coordination.locks import Leases
+    from ..services.coordination.tasks import Tasks
     from ..state.commands import Command
     from ..state.outcome import Outcome
 

@@ -15,7 +15,7 @@ from ..backup.inventory.catalog import open_location
 from ..backup.naming.names import parse_archive_name
 from ..backup.storage.directory import METADATA_DIR
 from ..backup.storage.factory import CHANGES, CLAIMS
-from ..base.files import wrap_os_errors
+from ..base.files.os_errors import wrap_os_errors
 from ..base.formatting import shell_quote
 from ..config.destinations import format_destination, format_recover_command
 from ..config.model import DEFAULT_CONFIG_FILE, Config, Storage

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from ..base.cancellation import cancellation_scope
+from ..base.threads.cancellation import cancellation_scope
 from ..errors import Interrupted, NodeFault, StorageError
 from ..raft.generations.rules import Hold
 from .existing_backups import find_existing_backups

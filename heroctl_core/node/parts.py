@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ..base.clock import Clock
-from ..catalogue.catalogue import Catalogue
 from ..raft.datadir.directory import DataDirectory
 from ..raft.network.credentials import TlsCredentials
 from ..raft.runtime import Runtime
+from ..services.catalogue import Catalogue
 from .backups.config_comparison import BackupConfigCheck
 from .backups.health import BackupHealth
 from .backups.services import NodeBackups

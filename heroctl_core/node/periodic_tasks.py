@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from ..base.periodic import INTERVAL_S, PeriodicRunner, PeriodicTask, skip_while_paused
-from ..catalogue.maintenance import CatalogueMaintenance
-from ..catalogue.records.active_leader import is_active_leader
+from ..base.interpreter import MemoryReleaser
+from ..base.threads.periodic import INTERVAL_S, PeriodicRunner, PeriodicTask, skip_while_paused
 from ..config.model import Config
-from ..interpreter import MemoryReleaser
+from ..services.backup_records.active_leader import is_active_leader
+from ..services.maintenance import CatalogueMaintenance
 from .backups.full_disk import FullDiskHandover
 from .monitoring.self_metrics import NodeMetricsRecorder
 from .parts import NodeParts

@@ -33,10 +33,10 @@ Safety invariants
      `test_follower_never_loses_committed_entries`
 4. An acknowledged write is durable on a majority of voters. A follower responds, and the leader
    counts its own copy, only after a sync. The log drops entries only for a verified snapshot.
-   - Enforced: `raft/consensus/node.py`, `run_iteration`; `raft/dumps/writer.py`, `write_dump`
+   - Enforced: `raft/consensus/node.py`, `run_iteration`; `raft/snapshots/writer.py`, `write_dump`
    - Tested: `tests/unit/raft/consensus/test_replication.py`,
      `test_acknowledgement_is_sent_only_after_the_sync`;
-     `tests/unit/raft/dumps/test_writer.py`,
+     `tests/unit/raft/snapshots/test_writer.py`,
      `test_snapshot_that_reads_back_differently_is_discarded`
 5. All nodes have the same state at the same index, and a resent write is applied at most once.
    - Enforced: `state/machine.py`, `apply`. `raft/health/divergence.py` stops a node that differs

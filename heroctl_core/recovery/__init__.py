@@ -23,5 +23,5 @@ One offline `heroctl snapshot restore --latest`:
    The cluster then takes a snapshot.
 
 The modules in this directory come first. Each subpackage imports only from those before it:
-`source`, `planning`, `applying`, `selftest`, `automatic`.
+`source`, `planning`, `applying`, `restore_tests`, `automatic`.
 """

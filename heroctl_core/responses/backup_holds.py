@@ -1,7 +1,7 @@
 """Read from a node's status why no scheduled backup can run. This module is pure.
 
 The doctor, the commands and the console all promise a next backup only if there is no such hold.
-The conditions are those of `is_active_leader` in catalogue/records/active_leader.py, and a
+The conditions are those of `is_active_leader` in services/backup_records/active_leader.py, and a
 collision.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ..recorded_phrases import SELF_CONFIRMING
+from ..base.recorded_phrases import SELF_CONFIRMING
 
 if TYPE_CHECKING:
     from .cluster import StatusJson

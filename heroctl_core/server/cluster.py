@@ -13,8 +13,6 @@ from typing import Annotated, Final
 from .. import limits
 from ..alerts.message import serialize_active_alert
 from ..base.listing_progress import count_listed_objects
-from ..catalogue.access_control.authorization import Actor
-from ..catalogue.members import serialize_members
 from ..errors import CommandRejected, UsageError
 from ..responses.cluster import (
     ActiveAlertJson,
@@ -34,6 +32,8 @@ from ..responses.cluster import (
     YieldJson,
 )
 from ..responses.common import ListJson
+from ..services.access_control.authorization import Actor
+from ..services.members import serialize_members
 from .declaration import IGNORED, operation
 from .node_interface import ApiNode
 from .query import AFTER, CONSISTENCY, Consistency, Query, flag, integer, page_limit, read_query

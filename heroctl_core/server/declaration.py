@@ -30,8 +30,8 @@ from operator import itemgetter
 from types import ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple, cast, get_args, get_origin, get_type_hints, is_typeddict
 
-from ..catalogue.access_control.authorization import Actor
 from ..responses.common import WrittenJson
+from ..services.access_control.authorization import Actor
 from . import documents
 from .node_interface import ApiNode
 from .query import Query, read_query

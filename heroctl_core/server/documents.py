@@ -15,9 +15,9 @@ from ..base.formatting import describe_type, did_you_mean
 from ..base.json_text import replace_non_json_values
 from ..base.redaction import HIDDEN, is_plain_word
 from ..base.text import from_base64
-from ..catalogue.values import invalid_input
 from ..errors import CommandRejected
 from ..responses.resources import SeriesJson
+from ..services.values import invalid_input
 from ..values.rows import MetricSeries
 from .wire import ApiCall, encode, encode_if_valid
 

@@ -1,6 +1,6 @@
 """Routes for the extension tables that an embedding service registers.
 
-Binary values are base64-encoded in JSON. catalogue/extensions/ checks the permissions.
+Binary values are base64-encoded in JSON. services/extensions/ checks the permissions.
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ import base64
 from typing import Final
 
 from ..base.text import from_base64
-from ..catalogue.access_control.authorization import Actor
-from ..catalogue.extensions.stored_rows import StoredRows
-from ..catalogue.extensions.tables import ExtensionTable
-from ..catalogue.reads import check_list_permission
-from ..catalogue.values import invalid_input
 from ..errors import CommandRejected, NotApplied, UsageError
 from ..responses.common import Base64, ItemsJson, PageJson
 from ..responses.resources import CallResultJson, ExtensionJson, ExtensionRowJson
+from ..services.access_control.authorization import Actor
+from ..services.extensions.stored_rows import StoredRows
+from ..services.extensions.tables import ExtensionTable
+from ..services.reads import check_list_permission
+from ..services.values import invalid_input
 from ..state.extensions import PREFIX, is_application_table
 from ..values.rows import ExtensionRow
 from .declaration import operation

@@ -1,16 +1,16 @@
 """Routes for the output of jobs. None is urgent, so they never share threads with heartbeats.
 
-catalogue/job_output.py checks the permissions.
+services/job_output.py checks the permissions.
 """
 
 from __future__ import annotations
 
 from .. import limits
-from ..catalogue.access_control.authorization import Actor
-from ..catalogue.catalogue import ResourceServices
 from ..responses.common import Base64, HexId
 from ..responses.resources import OutputChunkJson, OutputEndingJson, OutputWindowJson
-from ..values.output_request import OutputRequest
+from ..services.access_control.authorization import Actor
+from ..services.catalogue import ResourceServices
+from ..values.jobs.output_request import OutputRequest
 from .declaration import operation
 from .route import Retry
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 from typing import Annotated
 
 from ..base.redaction import HIDDEN
-from ..catalogue.access_control.authorization import Actor
 from ..errors import NotFound
 from ..responses.resources import LockJson
+from ..services.access_control.authorization import Actor
 from ..state.commands import Command
 from ..state.lock_commands import ReleaseLock
 from ..state.locks import describe_missing_hold

@@ -17,12 +17,12 @@ from typing import Final
 from ..base import portable
 from ..base.clock import is_future_dated
 from ..base.isolation import Isolation
-from ..catalogue.access_control.authorization import OPERATOR, Actor
-from ..catalogue.reads import may_see_table
-from ..catalogue.records.backup_records import CopyState, RestoreTest, Verdict
-from ..catalogue.records.copy_states import ConfirmedArchive, JudgedArchive
 from ..raft.interface import COMMIT_BOUNDS_S, CommitTimes, RaftStatus
-from ..values.job_status import JobStatus
+from ..services.access_control.authorization import OPERATOR, Actor
+from ..services.backup_records.backup_records import CopyState, RestoreTest, Verdict
+from ..services.backup_records.copy_states import ConfirmedArchive, JudgedArchive
+from ..services.reads import may_see_table
+from ..values.jobs.status import JobStatus
 from ..values.tasks import Task
 from .status import Status
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from ..base.clock import SystemClock
-from ..catalogue.access_control.acl import ANONYMOUS
-from ..catalogue.access_control.authorization import OPERATOR, Actor
-from ..catalogue.records.backup_records import filter_copies, list_active_locations
 from ..errors import CommandRejected, NodeFault, NotApplied, ReadOnly
 from ..raft.interface import Mode
+from ..services.access_control.acl import ANONYMOUS
+from ..services.access_control.authorization import OPERATOR, Actor
+from ..services.backup_records.backup_records import filter_copies, list_active_locations
 from .declaration import declare_streaming_route, operation
 from .node_interface import ApiNode
 from .query import PREFIX, SINCE, flag

@@ -19,21 +19,21 @@ from typing import Annotated, Any, Final, NamedTuple, TypeVar, cast
 from .. import limits
 from ..base.codec import unpack
 from ..base.formatting import describe_type
+from ..base.kinds import DOCUMENT_KINDS, TRANSACTIONAL_KINDS
 from ..base.redaction import is_plain_word
-from ..catalogue.access_control.authorization import Actor
-from ..catalogue.accessors import CatalogueParts
-from ..catalogue.catalogue import Catalogue
-from ..catalogue.extensions.call_queue import has_call
-from ..catalogue.payloads import build_transaction
-from ..catalogue.resources.base import Resource
-from ..catalogue.values import invalid_input
-from ..catalogue.writes import unwrap_outcome
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
-from ..kinds import DOCUMENT_KINDS, TRANSACTIONAL_KINDS
 from ..raft.interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
 from ..responses.common import ProblemJson, RefusalJson
 from ..responses.resources import CheckJson, ReadJson, RowDocumentJson
+from ..services.access_control.authorization import Actor
+from ..services.accessors import CatalogueParts
+from ..services.catalogue import Catalogue
+from ..services.extensions.call_queue import has_call
+from ..services.payloads import build_transaction
+from ..services.resources.base import Resource
+from ..services.values import invalid_input
+from ..services.writes import unwrap_outcome
 from ..state.commands import Command, Expectation
 from ..state.extensions import is_application_table
 from ..state.machine import StateMachine

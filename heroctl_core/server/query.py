@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, Final, NamedTuple
 
-from ..catalogue import reads
+from ..services import reads
 from .schemas import Json, Schema, choice
 from .wire import ApiCall
 

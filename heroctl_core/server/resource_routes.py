@@ -8,12 +8,12 @@ from operator import attrgetter
 from typing import Annotated, Any, Final
 
 from ..base.json_text import diff_fields
-from ..catalogue.access_control.authorization import Actor
-from ..catalogue.reads import Fields
-from ..catalogue.resources.base import ReadOnlyResource, Resource
-from ..catalogue.resources.jobs import is_missing_replicas
-from ..kinds import KINDS
+from ..base.kinds import KINDS
 from ..responses.common import PageJson
+from ..services.access_control.authorization import Actor
+from ..services.reads import Fields
+from ..services.resources.base import ReadOnlyResource, Resource
+from ..services.resources.jobs import is_missing_replicas
 from ..state.commands import Command
 from . import documents
 from .declaration import Document, Handler, operation

@@ -10,12 +10,8 @@ from typing import Annotated, Any, Final
 
 from ..base.clock import parse_duration_s
 from ..base.formatting import quote_last_argument
-from ..catalogue.access_control.acl import ANONYMOUS
-from ..catalogue.access_control.authorization import Actor, check_permission
-from ..catalogue.catalogue import ResourceServices
-from ..catalogue.values import invalid_input
+from ..base.kinds import KINDS
 from ..errors import Conflict
-from ..kinds import KINDS
 from ..responses.cluster import KeyRotationJson
 from ..responses.common import ListJson, WrittenJson
 from ..responses.resources import (
@@ -33,6 +29,10 @@ from ..responses.resources import (
     TokenReplacedJson,
     TokenWrittenJson,
 )
+from ..services.access_control.acl import ANONYMOUS
+from ..services.access_control.authorization import Actor, check_permission
+from ..services.catalogue import ResourceServices
+from ..services.values import invalid_input
 from ..state.commands import Command
 from . import documents
 from .declaration import IGNORED, Document, Handler, operation

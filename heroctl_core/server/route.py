@@ -12,8 +12,8 @@ from urllib.parse import unquote
 from .. import limits
 from ..base.quoting import shorten
 from ..base.redaction import redact
-from ..catalogue.access_control.authorization import Actor
 from ..errors import CommandRejected, UsageError
+from ..services.access_control.authorization import Actor
 from ..state.commands import Command
 from .node_interface import ApiNode
 from .query import Query

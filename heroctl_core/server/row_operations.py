@@ -10,11 +10,11 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
-from ..catalogue.access_control.authorization import Actor
-from ..catalogue.values import invalid_input
 from ..errors import CommandRejected, NotApplied
 from ..raft.interface import RaftStatus, list_members_with_older_schema
 from ..responses.common import Base64
+from ..services.access_control.authorization import Actor
+from ..services.values import invalid_input
 from ..state.commands import Command, RestoreRow
 from ..state.effects import digest_row
 from ..state.extensions import PREFIX

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Final
 
-from ..catalogue.access_control.authorization import Actor
 from ..responses.common import PageJson, WrittenJson
 from ..responses.resources import SampleJson, SamplesWrittenJson, SeriesJson
+from ..services.access_control.authorization import Actor
 from ..state.points import Sample
 from . import documents
 from .declaration import operation

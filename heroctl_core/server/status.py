@@ -14,15 +14,15 @@ from ..backup.health.lag import LagSummary
 from ..backup.health.recovery_point import RecoveryPoint
 from ..base.clock import rfc3339
 from ..base.formatting import format_count
+from ..base.recorded_phrases import UNREADABLE_RECOVERY_POINT
 from ..base.redaction import HIDDEN
-from ..catalogue.access_control.acl import ANONYMOUS
-from ..catalogue.access_control.authorization import OPERATOR, Actor
-from ..catalogue.members import serialize_members
-from ..catalogue.reads import may_list_any, may_see_table
 from ..raft.interface import Member, Mode, RaftStatus
-from ..recorded_phrases import UNREADABLE_RECOVERY_POINT
 from ..responses.backups import LagJson, RecoveryPointJson
 from ..responses.cluster import OptionalStatusJson, SizesJson, StatusJson, TlsJson
+from ..services.access_control.acl import ANONYMOUS
+from ..services.access_control.authorization import OPERATOR, Actor
+from ..services.members import serialize_members
+from ..services.reads import may_list_any, may_see_table
 from ..state.permissions import RESOURCES
 from ..values.alerts import Alert
 from ..version import __version__

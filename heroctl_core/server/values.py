@@ -7,12 +7,12 @@ import time
 from collections.abc import Iterator
 
 from .. import limits
-from ..catalogue.access_control.authorization import Actor
-from ..catalogue.reads import check_list_permission, check_prefix_is_granted
-from ..catalogue.values import check_name
+from ..base.kinds import KINDS
 from ..errors import CommandRejected, NoLeader
-from ..kinds import KINDS
 from ..responses.resources import ValuesJson
+from ..services.access_control.authorization import Actor
+from ..services.reads import check_list_permission, check_prefix_is_granted
+from ..services.values import check_name
 from ..state.view import View
 from . import documents
 from .declaration import operation

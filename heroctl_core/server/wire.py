@@ -16,10 +16,10 @@ from ..base.json_text import load
 from ..base.quoting import quote
 from ..base.request_ids import KEY_RULE, request_id_from_key
 from ..base.text import TextParseError, decode
-from ..catalogue.reads import Consistency
 from ..errors import CommandRejected, HeroctlError, UsageError
 from ..responses.backups import SnapshotSummaryJson
 from ..responses.common import ProblemJson
+from ..services.reads import Consistency
 
 if TYPE_CHECKING:
     from ..values.backups import Snapshot

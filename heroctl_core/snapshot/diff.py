@@ -14,10 +14,10 @@ from typing import Any, Final, Literal
 
 from ..base.codec import shard_for_key, unpack
 from ..base.json_text import ValuePair, diff_fields, replace_non_json_values
+from ..base.kinds import DOCUMENT_KINDS, KINDS
 from ..base.row_display import diff_rows
 from ..crypto.sealed import Keyring
 from ..errors import Damaged
-from ..kinds import DOCUMENT_KINDS, KINDS
 from ..state.extensions import SHARED_CONFIG, is_application_table
 from ..state.rows import describe_row
 from ..state.saved_copy import HEAD, decode_head

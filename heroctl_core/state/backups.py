@@ -1,7 +1,7 @@
 """Apply commands to the cluster's backup records.
 
-The content of a record is declared in catalogue/records/declarations.py. Records are included in
-Raft snapshots and fingerprints, but not in backup archives.
+The content of a record is declared in services/backup_records/declarations.py. Records are included
+in Raft snapshots and fingerprints, but not in backup archives.
 """
 
 from __future__ import annotations

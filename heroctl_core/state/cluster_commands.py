@@ -35,7 +35,7 @@ class TransferLeader(Command):
 class PutBackupRecord(Command):
     """Write the record of a backup run, archive or restore test.
 
-    See catalogue/records/backup_records.py for the content.
+    See services/backup_records/backup_records.py for the content.
     """
 
     name: str

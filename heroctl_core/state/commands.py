@@ -11,9 +11,9 @@ To add a field to jobs:
 2. Accept both bodies in state/rules.py and state/validation.py, also inside a transaction, where
    `_find_operation_version` in state/compatibility.py must tell them apart. An old body must
    produce the old row, byte for byte.
-3. Old rows do not have the field: add it to `optional_fields` in kinds.py, and handle its absence
+3. Old rows do not have the field: add it to `optional_fields` in base/kinds.py, and handle that
    in state/versions.py.
-4. Extend `Job`, `put_command` and `put` in catalogue/resources/jobs.py, and `put_job` in
+4. Extend `Job`, `put_command` and `put` in services/resources/jobs.py, and `put_job` in
    server/resources.py. OpenAPI, `apply` and transactions follow from that.
 5. Extend tests/harness/samples/command_strategies.py and tests/harness/samples/example_commands.py.
 
@@ -27,7 +27,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, TypeVar, dataclass_transform
 
-from ..kinds import KINDS, Kind
+from ..base.kinds import KINDS, Kind
 
 EXPECT: Final = 0  # used instead of a command kind for an Expectation in a Transaction
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from .. import limits
 from ..base.codec import pack, pack_frame, unpack
-from ..kinds import KINDS
+from ..base.kinds import KINDS
 
 # (revision, kind, key, row, is_deleted). The row is the one written by the command that created
 # `revision`, or the one that it deleted.

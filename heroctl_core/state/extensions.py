@@ -20,7 +20,7 @@ from enum import Enum, auto
 from functools import lru_cache
 from typing import Any, Final, Generic, TypeVar
 
-from ..kinds import EXTRA_SECTIONS, KINDS
+from ..base.kinds import EXTRA_SECTIONS, KINDS
 from .table_view import TableView
 
 PREFIX: Final = "ext-"

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from ..base.codec import pack, unpack
-from ..kinds import KINDS
+from ..base.kinds import KINDS
 from .command_kinds import KINDS as COMMANDS
 from .commands import (
     ROW_COMMANDS,

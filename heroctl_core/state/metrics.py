@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import pack
-from ..recorded_phrases import SERIES_LIMIT
+from ..base.recorded_phrases import SERIES_LIMIT
 from . import points
 from .points import Sample
 from .rows import (

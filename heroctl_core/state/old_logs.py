@@ -19,7 +19,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from .. import limits
-from ..base.plain_values import Converter, build_converter
+from ..base.typed.plain_values import Converter, build_converter
 from ..errors import StateDefect
 from .compatibility import EFFECTS_VERSION
 from .extension_rules import convert_refusal, write_extension_changes

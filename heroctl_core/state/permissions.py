@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from ..kinds import RESOURCES as RESOURCES
+from ..base.kinds import RESOURCES as RESOURCES
 from .compatibility import UNKNOWN_IN_VERSION, VERSION
 from .rows import RuleViolation, StateRows, decode_row, quote_field, require_text
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from .. import limits
 from ..base.codec import pack
-from ..kinds import KINDS, Kind
+from ..base.kinds import KINDS, Kind
 from . import (
     acl,
     backups,

@@ -16,10 +16,10 @@ from ..base.codec import (
     unpack,
     unpack_revealing_key,
 )
-from ..base.plain_values import Converter, build_converter
-from ..base.unknown_fields import has_named_fields
-from ..base.unset_fields import UNSET_KEY
-from ..base.version_prefix import add_version_prefix, split_version_prefix
+from ..base.typed.plain_values import Converter, build_converter
+from ..base.typed.unknown_fields import has_named_fields
+from ..base.typed.unset_fields import UNSET_KEY
+from ..base.typed.version_prefix import add_version_prefix, split_version_prefix
 from ..errors import UnsupportedVersion
 from .extensions import CallRules
 from .old_logs import build_old_converter

@@ -7,9 +7,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from ..base.plain_values import Converter
-from ..base.repeated_loading import check_loading_settles
-from ..base.unknown_fields import CONVERSION_ERRORS, FieldName, UnknownFields
+from ..base.typed.plain_values import Converter
+from ..base.typed.repeated_loading import check_loading_settles
+from ..base.typed.unknown_fields import CONVERSION_ERRORS, FieldName, UnknownFields
 from ..errors import UnsupportedVersion
 from .extensions import CallRules
 from .table_view import TableView

@@ -7,12 +7,12 @@ before it starts, so the next holder knows what has run. docs/how-to/coordinatio
 A scheduled run
 ---------------
 
-1. A program declares the task (`catalogue/coordination/api.py`, `task`). This validates its
+1. A program declares the task (`services/coordination/api.py`, `task`). This validates its
    schedule and options (`tasks/declaration.py`, `build_declared_task_plan`), and joins the election
    for its lock (`locks/election.py`).
 2. The holder checks for a due run about once a second (`tasks/runner.py`, `run_while_held`). If one
    may be due, it renews the lock, so that it claims nothing during an outage. It then asks a node,
-   in the same process or over HTTP (`catalogue/coordination/tasks.py`, `_claim`). A client that may
+   in the same process or over HTTP (`services/coordination/tasks.py`, `_claim`). A client that may
    not `read` the task cannot watch it and must poll, so manual runs and retries can start a few
    seconds late (`client/idle_tasks.py`).
 3. A pure function returns the record with the due run marked as running, or as missed if it is too

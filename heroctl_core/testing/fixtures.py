@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
-from ..control_plane import ControlPlane
 from ..crypto.keys import generate_key_file
+from ..node.control_plane import ControlPlane
 from ..state.extensions import Extension
 from .local_cluster import LocalCluster
 

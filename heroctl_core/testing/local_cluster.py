@@ -7,13 +7,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Self, TypeVar
 
-from ..base.files import create_directory
+from ..base.files.atomic import create_directory
 from ..base.local_ports import find_free_ports
 from ..client.blocking.client import Client
 from ..config.model import Backup, Config, Node, Raft
-from ..control_plane import ControlPlane
 from ..crypto.keys import generate_key_file
 from ..errors import NotApplied, UsageError
+from ..node.control_plane import ControlPlane
 from ..state.extensions import Extension
 
 T = TypeVar("T")

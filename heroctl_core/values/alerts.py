@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from ..recorded_phrases import ALERT_SEPARATOR
+from ..base.recorded_phrases import ALERT_SEPARATOR
 
 _COMMAND_SEPARATOR: Final = "; "
 _ALTERNATIVE_SEPARATOR: Final = "; or: "  # If the line is pasted, only the first command runs.

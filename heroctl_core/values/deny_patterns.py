@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from ..kinds import KINDS
+from ..base.kinds import KINDS
 from .permissions import compile_glob
 
 _CHARACTER_SET: Final = re.compile(r"\[!?+\]?+[^]]*\]")

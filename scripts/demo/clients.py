@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from heroctl_cli.cluster.local_cluster import READY_TIMEOUT_S, LocalNode
+from heroctl_cli.local.cluster import READY_TIMEOUT_S, LocalNode
 from heroctl_core import Client
 
 

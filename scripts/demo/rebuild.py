@@ -24,7 +24,7 @@ import yaml
 
 from benchmarks.helpers.preloaded_state import job_name, job_spec, secret_name
 from heroctl_core import Client
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.errors import HeroctlError
 from tests.harness.machines.namespaces import HUB_IP, Namespaces
 from tests.harness.servers.minio_server import run_minio

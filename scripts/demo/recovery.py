@@ -18,7 +18,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import IO
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.errors import HeroctlError
 from tests.harness.stress.write_record import PREFIX

@@ -8,14 +8,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final, Self
 
-from heroctl_cli.cluster.local_agents import LocalAgent
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.agents import LocalAgent
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.yaml_text import dump
 from heroctl_core.orchestration.enrollment import AGENT_PREFIX
 from heroctl_core.orchestration.scheduler.machines import Machine, collect_replicas
-from heroctl_core.values.job_status import derive_status
+from heroctl_core.values.jobs.status import derive_status
 
 from .clients import connect
 from .screen import print_command, shorten_path

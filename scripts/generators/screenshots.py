@@ -17,8 +17,8 @@ from typing import Any
 
 from playwright.sync_api import Route
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_cli.console import web
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_cli.main import run
 from heroctl_core import Client, ControlPlane
 from heroctl_core.base.clock import rfc3339

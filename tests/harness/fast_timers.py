@@ -17,9 +17,9 @@ from heroctl_core import limits
 from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.backup.runs.scheduling import retry_after_ms
-from heroctl_core.catalogue.records.backup_records import Run
 from heroctl_core.errors import HeroctlError
 from heroctl_core.raft.log.entry_log import RaftLog
+from heroctl_core.services.backup_records.backup_records import Run
 from heroctl_core.values.alerts import Alert
 
 
@@ -42,7 +42,7 @@ SHORT_INTERVALS: Final[Mapping[str, object]] = {
     # The alert about a new member belongs to membership, and ends by itself after an hour.
     "heroctl_core.alerts.node_rules.NEW_MEMBER_MS": 0,
     # Otherwise a scenario that skips time would run a restore test near the end of a month.
-    "heroctl_core.recovery.selftest.restore_tests.find_due_test_ms": _find_no_due_test,
+    "heroctl_core.recovery.restore_tests.service.find_due_test_ms": _find_no_due_test,
 }
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
-from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.watching.watch import Change, Watch
+from heroctl_core.services.access_control.authorization import Actor, Policy, Rule
+from heroctl_core.services.catalogue import Catalogue
+from heroctl_core.services.watching.watch import Change, Watch
 
 LONG_S = 10.0
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heroctl_core.catalogue.metrics import AGGREGATES, downsample
+from heroctl_core.services.metrics import AGGREGATES, downsample
 
 samples = st.dictionaries(st.integers(0, 10_000), st.integers(-100, 100).map(float), max_size=40)
 

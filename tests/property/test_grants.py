@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
-from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import CommandRejected
+from heroctl_core.services.access_control.authorization import Actor, Policy, Rule
+from heroctl_core.services.catalogue import Catalogue
 from tests.harness.example_counts import scale_examples
 from tests.harness.in_memory.replicator import InMemoryReplicator
 

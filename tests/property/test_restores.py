@@ -13,7 +13,8 @@ from heroctl_core.backup.runs.save import unwrap_keyring, write_view
 from heroctl_core.base.codec import unpack
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.node.restores.offline import LocalSettings, open_restore
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions

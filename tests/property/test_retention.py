@@ -11,9 +11,9 @@ from heroctl_core.backup.naming.names import build_archive_name, parse_archive_n
 from heroctl_core.backup.naming.ownership import Owner
 from heroctl_core.backup.pruning.retention import RetentionFacts, plan_retention
 from heroctl_core.base.clock import CLOCK_SKEW_MS, DAY_MS
-from heroctl_core.catalogue.records.backup_records import Run, RunState
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
+from heroctl_core.services.backup_records.backup_records import Run, RunState
 
 OURS = "a1" * 16
 THEIRS = "b2" * 16

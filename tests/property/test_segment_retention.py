@@ -18,8 +18,8 @@ from heroctl_core.backup.pruning.retention import RetentionFacts, plan_retention
 from heroctl_core.backup.pruning.segment_retention import plan_segment_deletion
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import Run, RunState
 from heroctl_core.config.retention_policy import RetentionPolicy
+from heroctl_core.services.backup_records.backup_records import Run, RunState
 from heroctl_core.snapshot.change_segment import SegmentHeader
 
 OURS = "a1" * 16

@@ -18,18 +18,18 @@ from hypothesis import strategies as st
 
 from heroctl_core import limits
 from heroctl_core.base.codec import pack
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.errors import CommandRejected, Conflict, NotApplied
 from heroctl_core.raft.log.entries import REGULAR
 from heroctl_core.raft.members.compatibility import find_compatibility_error
 from heroctl_core.recovery.applying.online_target import build_staging_commands
 from heroctl_core.recovery.planning.content import read_content
-from heroctl_core.recovery.selftest.checks import (
+from heroctl_core.recovery.restore_tests.checks import (
     ExpectedState,
     examine_archive,
     verify_restored_state,
 )
 from heroctl_core.server import documents, wire
+from heroctl_core.services.access_control.authorization import OPERATOR
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state import commands as c
 from heroctl_core.state.cluster_commands import (

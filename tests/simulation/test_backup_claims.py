@@ -11,9 +11,9 @@ import pytest
 from heroctl_cli.cluster.health import assess_health
 from heroctl_core.backup.repair.location_check import CHECK_INTERVAL_S
 from heroctl_core.backup.runs.run import record_copy
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
-from heroctl_core.catalogue.records.backup_records import Copy, CopyState
 from heroctl_core.server.monitoring import render_metrics_text
+from heroctl_core.services.access_control.authorization import OPERATOR
+from heroctl_core.services.backup_records.backup_records import Copy, CopyState
 from tests.harness.simulation.site import open_site
 from tests.harness.simulation.threads import let_time_pass, skip_time
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.storage.factory import CHANGES
-from heroctl_core.catalogue.records.backup_records import RunState
+from heroctl_core.services.backup_records.backup_records import RunState
 from heroctl_core.values.alerts import Alert
 from tests.harness.polling import wait
 from tests.harness.simulation.site import YES, SimulatedSite, SiteMachine, open_site

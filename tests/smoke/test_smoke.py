@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from heroctl_core import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.forked import ForkedCluster, run_command

@@ -6,8 +6,8 @@ from heroctl_core.backup.health.safety import read_judged_archives
 from heroctl_core.backup.inventory.destination_contents import evaluate_3_2_1_rule
 from heroctl_core.backup.naming.ownership import Owner
 from heroctl_core.backup.pruning.retention import RetentionFacts
-from heroctl_core.catalogue.records.backup_store import Backups
-from heroctl_core.catalogue.records.copy_states import find_good_locations
+from heroctl_core.services.backup_records.backup_store import Backups
+from heroctl_core.services.backup_records.copy_states import find_good_locations
 
 
 def use_each_state(backups: Backups) -> None:

@@ -6,9 +6,9 @@ import hashlib
 import shutil
 from pathlib import Path
 
-from heroctl_core.raft.dumps.writer import load_dump
 from heroctl_core.raft.interface import Generation
 from heroctl_core.raft.log.records import DumpRef
+from heroctl_core.raft.snapshots.writer import load_dump
 
 FOLDER = Path(__file__).parent
 LINEAGE = (Generation(1, "aaaabbbbccccdddd"), Generation(2, "1234567890abcdef"))

@@ -16,11 +16,12 @@ import pytest
 from heroctl_core import ControlPlane
 from heroctl_core.base.codec import unpack
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.catalogue.audit import verify_chain
 from heroctl_core.config.load import load
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.node.restores import automatic_recovery, confirmation
-from heroctl_core.node.restores.offline import LocalSettings, open_restore
+from heroctl_core.node.auto_recovery import runner
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.settings import LocalSettings
+from heroctl_core.node.restores import confirmation
 from heroctl_core.orchestration import read_job_status
 from heroctl_core.orchestration.agent.orders import OrderStore
 from heroctl_core.orchestration.drivers.processes import ProcessDriver
@@ -33,6 +34,7 @@ from heroctl_core.recovery.automatic.sign_of_life import open_sign
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
+from heroctl_core.services.audit import verify_chain
 from heroctl_core.state.command_kinds import KINDS
 from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.machine import View
@@ -254,7 +256,7 @@ def test_node_recovers_automatically(
     final = open_sign((bucket / SIGN).read_bytes(), "heroctl", KEYS).final
     assert (final is not None) == (source == "closed-bucket" and release != "0.9.0")
     monkeypatch.setattr(rules, "SILENCE_S", 0.2 if final is None else 10 * DEADLINE_S)
-    monkeypatch.setattr(automatic_recovery, "_READ_INTERVAL_S", 0.05)
+    monkeypatch.setattr(runner, "_READ_INTERVAL_S", 0.05)
     monkeypatch.setattr(confirmation, "CLAIM_WAIT_S", 0.05)
     memory = bytearray()
     hooks = [content.build_hooks(memory)] if expected["hooks_data"] else []

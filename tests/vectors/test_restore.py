@@ -15,10 +15,11 @@ import pytest
 
 from heroctl_core.backup.runs.save import unwrap_keyring
 from heroctl_core.base.codec import unpack
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.stream import CHUNK_BYTES
 from heroctl_core.errors import ArchiveError
-from heroctl_core.node.restores.offline import LocalSettings, open_restore
+from heroctl_core.node.control_plane import ControlPlane
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.state.invariants import find_violations
 from tests.vectors.corruptions import flip_bit

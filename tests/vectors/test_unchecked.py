@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import ControlPlane
-from heroctl_core.catalogue.maintenance import CatalogueMaintenance
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.recovery.selftest.checks import (
+from heroctl_core.recovery.restore_tests.checks import (
     ExpectedState,
     examine_archive,
     verify_restored_state,
 )
+from heroctl_core.services.maintenance import CatalogueMaintenance
 from heroctl_core.state.invariants import find_violations
 from tests.harness.raft.snapshots import write_raft_snapshot
 from tests.vectors.save_unchecked import HUGE, open_plane

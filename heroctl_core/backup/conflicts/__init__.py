@@ -52,9 +52,9 @@ another destination is down.
 None of these situations stops `snapshot save FILE` or `snapshot delete`.
 
 Two rules elsewhere keep a rival history from arising. A restored cluster does no background backup
-work until it is confirmed (`catalogue/records/active_leader.py`). With `recover`, a node without
-peers stops uploading when it sees that another node has replaced it
-(`node/restores/sign_destination.py`).
+work until it is confirmed (`services/backup_records/active_leader.py`). With `recover`, a node
+without peers stops uploading when it sees that another node has replaced it
+(`node/auto_recovery/sign_destination.py`).
 
 The leader looks for a collision before each backup run and snapshot upload, after an election, and
 hourly. A junk file causes no collision or missed write, because the node authenticates it. But if

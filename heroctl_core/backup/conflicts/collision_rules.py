@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from ... import limits
-from ...catalogue.records.backup_records import Archive, Run
+from ...services.backup_records.backup_records import Archive, Run
 from ..naming.names import ArchiveName, SegmentName, parse_archive_name, parse_segment_name
 from ..naming.ownership import Owner
 from ..storage.base import ListedObject

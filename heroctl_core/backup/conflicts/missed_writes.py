@@ -20,13 +20,13 @@ from itertools import takewhile
 from typing import Final
 
 from ...base.clock import Clock
-from ...catalogue.records.active_leader import is_active_leader
-from ...catalogue.records.backup_store import Backups
-from ...catalogue.records.declarations import MISSED_WRITES
-from ...catalogue.records.record_types import MissedWrites
 from ...crypto.keys import BackupKey
 from ...errors import PermissionMissing, StorageError
 from ...raft.interface import Replicator
+from ...services.backup_records.active_leader import is_active_leader
+from ...services.backup_records.backup_store import Backups
+from ...services.backup_records.declarations import MISSED_WRITES
+from ...services.backup_records.record_types import MissedWrites
 from ..inventory.authentication import Unproven, authenticate_segment, authenticate_snapshot
 from ..inventory.catalog import Location
 from ..naming.names import parse_archive_name, parse_segment_name, segment_listing_marker

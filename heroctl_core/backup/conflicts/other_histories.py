@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from ...catalogue.records.backup_records import LOCAL_PREFIX
-from ...catalogue.records.backup_store import Backups
-from ...catalogue.records.collisions import read_collision
-from ...catalogue.records.declarations import CONFLICT, MISSED_WRITES
 from ...raft.interface import Replicator
+from ...services.backup_records.backup_records import LOCAL_PREFIX
+from ...services.backup_records.backup_store import Backups
+from ...services.backup_records.collisions import read_collision
+from ...services.backup_records.declarations import CONFLICT, MISSED_WRITES
 
 TIMELINES_CONFLICT: Final = "timelines of this cluster conflict"
 

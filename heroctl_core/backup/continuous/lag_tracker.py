@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 
-from ...catalogue.records.backup_records import UploadedChanges
-from ...catalogue.records.backup_store import Backups
 from ...raft.interface import Replicator
+from ...services.backup_records.backup_records import UploadedChanges
+from ...services.backup_records.backup_store import Backups
 from ...state.journal import Journal
 from ..health.lag import DestinationLag, find_restorable_state
 from .capture import call_with_journal

@@ -18,7 +18,7 @@ from itertools import takewhile
 from typing import Final
 
 from ...base.clock import DAY_MS
-from ...catalogue.records.backup_records import (
+from ...services.backup_records.backup_records import (
     CONTINUOUS_BACKUP,
     Archive,
     CopyState,
@@ -26,7 +26,7 @@ from ...catalogue.records.backup_records import (
     RunState,
     UploadedChanges,
 )
-from ...catalogue.records.failed_checks import remove_mark
+from ...services.backup_records.failed_checks import remove_mark
 from ..runs.scheduling import retry_after_ms
 
 # The first and the longest wait for a snapshot whose upload fails.

@@ -16,8 +16,9 @@ from shutil import disk_usage
 from typing import BinaryIO, Final
 
 from ... import limits
-from ...base.file_limit import EXHAUSTED
-from ...base.files import create_directory, wrap_os_errors, write_atomic
+from ...base.files.atomic import create_directory, write_atomic
+from ...base.files.file_limit import EXHAUSTED
+from ...base.files.os_errors import wrap_os_errors
 from ...base.mapped_buffer import read_off_heap
 from ...errors import FileFault
 from ..naming.names import parse_segment_name

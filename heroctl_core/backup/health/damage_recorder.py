@@ -6,7 +6,9 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 
-from ...catalogue.records.backup_records import (
+from ...config.model import Config, Storage
+from ...raft.interface import RaftStatus
+from ...services.backup_records.backup_records import (
     LOCAL_PREFIX,
     Archive,
     Copy,
@@ -14,10 +16,8 @@ from ...catalogue.records.backup_records import (
     UploadedChanges,
     replace_archive_copy,
 )
-from ...catalogue.records.backup_store import Backups, change_damage, read_damage
-from ...catalogue.records.declarations import DESTINATIONS
-from ...config.model import Config, Storage
-from ...raft.interface import RaftStatus
+from ...services.backup_records.backup_store import Backups, change_damage, read_damage
+from ...services.backup_records.declarations import DESTINATIONS
 from ...values.timeline_ids import format_timeline_id
 from ..inventory.destination_records import compute_url_id
 from ..inventory.findings import ExpectedContents, Judgement, build_finding

@@ -12,9 +12,9 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from ...base.clock import rfc3339
-from ...catalogue.records.backup_records import Archive, UploadedChanges
-from ...catalogue.records.copy_states import ConfirmedArchive, JudgedArchive
-from ...recorded_phrases import UNREADABLE_BACKUPS, UNREADABLE_RECOVERY_POINT
+from ...base.recorded_phrases import UNREADABLE_BACKUPS, UNREADABLE_RECOVERY_POINT
+from ...services.backup_records.backup_records import Archive, UploadedChanges
+from ...services.backup_records.copy_states import ConfirmedArchive, JudgedArchive
 from .recovery_point import UNKNOWN_TEXT, RecoveryPoint, compute_snapshot_recovery_point
 
 if TYPE_CHECKING:

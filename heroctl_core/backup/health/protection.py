@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from ...catalogue.records.backup_records import Copy, CopyState, Pruned
-from ...catalogue.records.backup_store import Backups
-from ...catalogue.records.copy_states import ConfirmedArchive
-from ...catalogue.records.failed_checks import FailedCheck, find_failed_checks, remove_mark
 from ...config.model import Storage
+from ...services.backup_records.backup_records import Copy, CopyState, Pruned
+from ...services.backup_records.backup_store import Backups
+from ...services.backup_records.copy_states import ConfirmedArchive
+from ...services.backup_records.failed_checks import FailedCheck, find_failed_checks, remove_mark
 from .lag import LagSummary, compute_recovery_point
 from .recovery_point import RecoveryPoint
 from .restore_test_history import is_write_only

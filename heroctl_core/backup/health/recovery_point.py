@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from ...base.clock import is_future_dated
 from ...base.formatting import format_age
-from ...catalogue.records.backup_records import Archive, CopyState
 from ...config.model import Storage
+from ...services.backup_records.backup_records import Archive, CopyState
 from .restore_test_history import is_write_only
 
 if TYPE_CHECKING:

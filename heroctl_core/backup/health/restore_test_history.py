@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from ...catalogue.records.backup_records import Archive, CopyState, RestoreTest, Verdict
+from ...services.backup_records.backup_records import Archive, CopyState, RestoreTest, Verdict
 
 REPEAT_INTERVAL_MS: Final = 3_600_000
 

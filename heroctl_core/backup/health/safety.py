@@ -16,12 +16,12 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from ...base.clock import DAY_MS
-from ...catalogue.records.backup_records import Archive, CopyState, RestoreTest, Verdict
-from ...catalogue.records.backup_store import Backups, list_damage
-from ...catalogue.records.copy_states import JudgedArchive, find_good_locations
-from ...catalogue.records.damage import Damage, DamageFinding
 from ...config.model import Backup, Storage
 from ...raft.interface import RaftStatus
+from ...services.backup_records.backup_records import Archive, CopyState, RestoreTest, Verdict
+from ...services.backup_records.backup_store import Backups, list_damage
+from ...services.backup_records.copy_states import JudgedArchive, find_good_locations
+from ...services.backup_records.damage import Damage, DamageFinding
 from ..naming.names import strip_digest
 from .lag import DestinationLag, LagSummary, compute_recovery_point
 from .recovery_point import RecoveryPoint, find_restore_conditions

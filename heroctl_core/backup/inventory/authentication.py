@@ -10,8 +10,8 @@ from enum import Enum, auto
 from typing import BinaryIO, TypeVar, cast
 
 from ... import limits
+from ...base.files.temporary_files import temporary_directory
 from ...base.mapped_buffer import MappedBuffer
-from ...base.temporary_files import temporary_directory
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,

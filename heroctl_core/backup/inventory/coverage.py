@@ -14,8 +14,8 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import Protocol
 
-from ...catalogue.records.damage import Damage, DamageFinding, Finder
 from ...limits import BACKUP_RECORDS
+from ...services.backup_records.damage import Damage, DamageFinding, Finder
 from ..naming.names import (
     SegmentName,
     SkipMarker,

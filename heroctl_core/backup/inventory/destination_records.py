@@ -19,8 +19,11 @@ from functools import partial
 from hashlib import sha256
 from typing import Final
 
-from ...catalogue.reads import wait_until_current
-from ...catalogue.records.backup_records import (
+from ...config.destinations import format_destination, identify_endpoint
+from ...config.model import Storage
+from ...errors import StorageError
+from ...raft.interface import Replicator
+from ...services.backup_records.backup_records import (
     DESTINATION_CHANGE,
     Archive,
     CopyState,
@@ -28,8 +31,8 @@ from ...catalogue.records.backup_records import (
     RunState,
     UploadedChanges,
 )
-from ...catalogue.records.backup_store import Backups
-from ...catalogue.records.declarations import (
+from ...services.backup_records.backup_store import Backups
+from ...services.backup_records.declarations import (
     CHANGES,
     COLLISIONS,
     DAMAGE,
@@ -42,12 +45,9 @@ from ...catalogue.records.declarations import (
     RESTORE_TESTS,
     RETENTION,
 )
-from ...catalogue.records.missed_writes import request_missed_write_check
-from ...catalogue.records.record_types import DestinationUrls, FormerDestination
-from ...config.destinations import format_destination, identify_endpoint
-from ...config.model import Storage
-from ...errors import StorageError
-from ...raft.interface import Replicator
+from ...services.backup_records.missed_writes import request_missed_write_check
+from ...services.backup_records.record_types import DestinationUrls, FormerDestination
+from ...services.reads import wait_until_current
 from ..naming.names import parse_segment_name, segment_listing_marker
 from ..storage.watchdog import Watchdog
 from .catalog import Location

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from ... import limits
-from ...catalogue.records.backup_records import Archive, Copy, CopyState, Run
+from ...services.backup_records.backup_records import Archive, Copy, CopyState, Run
 from ..naming.names import parse_archive_name
 
 

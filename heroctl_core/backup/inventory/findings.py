@@ -8,7 +8,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from ...base.clock import DAY_MS
-from ...catalogue.records.damage import DamageFinding, Finder, parse_finding
+from ...services.backup_records.damage import DamageFinding, Finder, parse_finding
 from ...values.value import build_dataclass
 from ..naming.names import parse_archive_name, parse_segment_name, strip_version
 

@@ -7,7 +7,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Final
 
-from ...base.companions import run_on_companion
+from ...base.threads.companions import run_on_companion
 from ...crypto.keys import BackupKey
 from ...errors import Damaged
 from ...snapshot.change_segment import ChangeSegment, decode_segment

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from ...base.clock import rfc3339
-from ...catalogue.records.backup_records import Archive
 from ...errors import ArchiveError
+from ...services.backup_records.backup_records import Archive
 from ...snapshot.archive import Outline, outline
 from ...values.timeline_ids import get_generation
 from .names import build_archive_name, parse_archive_name, strip_version

@@ -42,7 +42,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final
 
-from ...catalogue.records.record_types import ReplacedTimelines
+from ...services.backup_records.record_types import ReplacedTimelines
 from ...values.timeline_ids import (
     Lineage,
     format_timeline_id,

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 
 from ...base.clock import DAY_MS, rfc3339
 from ...base.formatting import format_count, shell_quote
-from ...catalogue.records.backup_records import Archive
-from ...recorded_phrases import NOTHING_DELETED
+from ...base.recorded_phrases import NOTHING_DELETED
+from ...services.backup_records.backup_records import Archive
 from ..health.restore_test_history import filter_readable_destinations
 from ..naming.names import parse_archive_name
 from ..naming.ownership import Owner

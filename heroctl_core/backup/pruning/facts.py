@@ -11,7 +11,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from ...base.clock import DAY_MS, is_future_dated
-from ...catalogue.records.backup_records import (
+from ...base.recorded_phrases import describes_lack_of_space, is_error_of
+from ...config.retention_policy import RetentionPolicy
+from ...services.backup_records.backup_records import (
     LOCAL_PREFIX,
     Archive,
     CopyState,
@@ -20,10 +22,8 @@ from ...catalogue.records.backup_records import (
     Run,
     RunState,
 )
-from ...catalogue.records.copy_states import JudgedArchive, find_good_locations
-from ...catalogue.records.record_types import PolicyAge
-from ...config.retention_policy import RetentionPolicy
-from ...recorded_phrases import describes_lack_of_space, is_error_of
+from ...services.backup_records.copy_states import JudgedArchive, find_good_locations
+from ...services.backup_records.record_types import PolicyAge
 from ..health.safety import BackupEvidence
 from ..inventory.evicted import has_verdict, infer_evicted_records, infer_records_before
 from ..naming.ownership import Owner, TimelineCheck

@@ -14,8 +14,8 @@ from dataclasses import astuple, replace
 from typing import Final
 
 from ...base.clock import DAY_MS, is_future_dated
-from ...catalogue.records.record_types import PolicyAge
 from ...config.retention_policy import RetentionPolicy
+from ...services.backup_records.record_types import PolicyAge
 
 _LATE_RUN_MS: Final = 2 * 3_600_000  # Jitter and daylight saving time stretch an interval.
 # A longer pause, as a share of the retention period, restarts the count. A shorter one cannot make

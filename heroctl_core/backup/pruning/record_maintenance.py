@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
 from ...base.clock import DAY_MS
-from ...catalogue.access_control.authorization import LEADER, Actor
-from ...catalogue.records.backup_records import CopyState
-from ...catalogue.records.backup_store import Backups
+from ...services.access_control.authorization import LEADER, Actor
+from ...services.backup_records.backup_records import CopyState
+from ...services.backup_records.backup_store import Backups
 from ..inventory.destination_contents import is_copy_stored, reconcile, remove_copy_from_record
 from ..naming.ownership import Owner, TimelineCheck
 from ..storage.base import BackupStorage

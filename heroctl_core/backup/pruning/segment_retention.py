@@ -13,7 +13,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from ...base.clock import rfc3339
-from ...catalogue.records.backup_records import RetentionHold
+from ...services.backup_records.backup_records import RetentionHold
 from ...values.timeline_ids import parse_timeline_id
 from ..naming.names import (
     parse_archive_name,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ...catalogue.records.backup_records import Archive
 from ...errors import ObjectMissing, PermissionMissing, StorageError
+from ...services.backup_records.backup_records import Archive
 from ..naming.names import is_same_snapshot
 from ..storage.base import BackupStorage
 

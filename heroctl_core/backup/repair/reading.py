@@ -9,9 +9,9 @@ from pathlib import Path
 from shutil import disk_usage
 from typing import BinaryIO, Final, Protocol
 
-from ...base.files import wrap_os_errors
+from ...base.files.os_errors import wrap_os_errors
+from ...base.files.temporary_files import temporary_directory
 from ...base.mapped_buffer import read_off_heap
-from ...base.temporary_files import temporary_directory
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,

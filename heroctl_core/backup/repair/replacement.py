@@ -18,11 +18,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from ...base.files import wrap_os_errors
-from ...catalogue.records.backup_records import Archive, Copy, CopyState, replace_archive_copy
-from ...catalogue.records.backup_store import Backups
-from ...catalogue.records.damage import DamageFinding
+from ...base.files.os_errors import wrap_os_errors
 from ...errors import Interrupted, ObjectMissing, PermissionMissing, StorageDenied, StorageError
+from ...services.backup_records.backup_records import Archive, Copy, CopyState, replace_archive_copy
+from ...services.backup_records.backup_store import Backups
+from ...services.backup_records.damage import DamageFinding
 from ...snapshot.archive import outline
 from ..continuous.spool import SpoolReader
 from ..inventory.catalog import Location

@@ -17,8 +17,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, Protocol
 
-from ...base.cancellation import cancellation_scope
-from ...base.deadlines import limit_wait, limit_waits_until
+from ...base.threads.cancellation import cancellation_scope
+from ...base.threads.deadlines import limit_wait, limit_waits_until
 from ...errors import HeroctlError, Interrupted
 
 _POLL_S: Final = 0.005

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from ...base.recorded_phrases import UNCONFIRMED
 from ...errors import RecoveryError
 from ...raft.interface import Replicator
-from ...recorded_phrases import UNCONFIRMED
 
 
 def refuse_in_rehearsal(replicator: Replicator) -> None:

@@ -21,7 +21,7 @@ from typing import Final
 
 from ...base.clock import is_future_dated
 from ...base.schedule import Schedule, jitter_ms
-from ...catalogue.records.backup_records import (
+from ...services.backup_records.backup_records import (
     AFTER_RESTORE,
     KEY_CHANGE,
     LOCAL_PREFIX,

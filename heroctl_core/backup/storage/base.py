@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
-from ...base.files import PARTIAL_SUFFIX
+from ...base.files.names import PARTIAL_SUFFIX
 from ...errors import UsageError
 from ...state.names import has_hidden_characters
 

@@ -6,7 +6,8 @@ from pathlib import Path
 from shutil import disk_usage
 from typing import Final
 
-from ...base.files import is_nearly_full, wrap_os_errors
+from ...base.files.disk_usage import is_nearly_full
+from ...base.files.os_errors import wrap_os_errors
 from ...limits import MIB
 
 _STATE_COPIES: Final = 3  # A snapshot is written twice, and Raft needs room for its own.

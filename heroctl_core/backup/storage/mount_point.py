@@ -10,10 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from ...catalogue.records.backup_records import CopyState
-from ...catalogue.records.backup_store import Backups
+from ...base.recorded_phrases import EMPTY_DIRECTORY
 from ...errors import StorageUnavailable
-from ...recorded_phrases import EMPTY_DIRECTORY
+from ...services.backup_records.backup_records import CopyState
+from ...services.backup_records.backup_store import Backups
 from ..naming.names import parse_archive_name
 from .base import BackupStorage
 from .directory import DirectoryStorage, is_bare_directory

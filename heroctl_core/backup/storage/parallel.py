@@ -7,8 +7,8 @@ from concurrent.futures import wait
 from functools import partial
 from typing import Final, TypeVar
 
-from ...base.cancellation import raise_if_cancelled
-from ...base.thread_pool import DaemonThreadPool
+from ...base.threads.cancellation import raise_if_cancelled
+from ...base.threads.pool import DaemonThreadPool
 from ...errors import HeroctlError, StorageError
 from .base import PARALLEL_READS, BackupStorage
 

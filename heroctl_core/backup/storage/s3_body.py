@@ -1,6 +1,7 @@
 """Stream the body of an S3 request from a file or from memory, and report its progress.
 
-Upload threads are short-lived, so they must allocate no large buffer; see `base/companions.py`.
+Upload threads are short-lived, so they must allocate no large buffer; see
+`base/threads/companions.py`.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from hashlib import md5
 from pathlib import Path
 
 from ...base import portable
-from ...base.files import wrap_os_errors
+from ...base.files.os_errors import wrap_os_errors
 from ...errors import FileFault
 from .base import TRANSFER_CHUNK_BYTES, ProgressCallback
 

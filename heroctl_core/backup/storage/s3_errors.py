@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
+from ...base.recorded_phrases import FULL_HINT, FULL_MESSAGE
 from ...base.redaction import redact
 from ...config.destinations import format_recover_command
 from ...config.model import Storage
@@ -25,7 +26,6 @@ from ...errors import (
     StorageError,
     StorageUnavailable,
 )
-from ...recorded_phrases import FULL_HINT, FULL_MESSAGE
 from .base import advise_creation
 
 # S3 rejects signatures that are 15 minutes off. This leaves room for a slow upload.

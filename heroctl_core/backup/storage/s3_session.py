@@ -18,8 +18,8 @@ from botocore.config import Config
 from botocore.loaders import JSONFileLoader, Loader
 from botocore.utils import parse_timestamp
 
+from ...base.files.secret_files import read_secret
 from ...base.hidden_values import HiddenText
-from ...base.secret_files import read_secret
 from ...config.aws_defaults import AwsDefaults, build_aws_defaults
 from ...config.model import Storage
 from ...config.unset_variables import advise_setting_variable, find_unset_variable_error

@@ -23,9 +23,9 @@ from typing import Any, BinaryIO, Final, TypeVar, cast
 
 from ...base.formatting import shell_quote
 from ...base.listing_progress import describe_listing, record_response, track_listing
-from ...base.thread_pool import DaemonThreadPool
-from ...catalogue.records.backup_records import LOCAL_PREFIX
+from ...base.threads.pool import DaemonThreadPool
 from ...errors import StorageUnavailable
+from ...services.backup_records.backup_records import LOCAL_PREFIX
 from .base import BackupStorage, ListedObject, ObjectHead, ProgressCallback, no_progress
 
 T = TypeVar("T")

@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, TypeVar
 
+from ...base.recorded_phrases import DECLARATION_HINT
 from ...errors import FileFault, PermissionMissing, StorageDenied, StorageError
-from ...recorded_phrases import DECLARATION_HINT
 from .base import BackupStorage
 
 T = TypeVar("T")

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ...base.quoting import as_text
-from ...catalogue.values import check_name, validate_expected_revision
-from ...recorded_phrases import TOKEN_EXPIRED
+from ...base.recorded_phrases import TOKEN_EXPIRED
+from ...services.values import check_name, validate_expected_revision
 from ...values.permissions import Decision, Policy, Role, Rule, Token, TokenWritten
 from ...values.rows import Written
 from ..documents import to_plain_json

@@ -8,8 +8,10 @@ from time import monotonic
 from typing import Any
 
 from ...base.quoting import quote
-from ...catalogue.reads import validate_page_arguments
-from ...catalogue.values import (
+from ...errors import CommandRejected, Conflict, LockHeld, NotApplied, NotFound
+from ...locks.holds import check_hold, confirm_hold, convert_ttl_to_ms, is_held_as_requested
+from ...services.reads import validate_page_arguments
+from ...services.values import (
     check_name,
     check_new_name,
     check_type,
@@ -17,8 +19,6 @@ from ...catalogue.values import (
     validate_expected_revision,
     validate_text_map,
 )
-from ...errors import CommandRejected, Conflict, LockHeld, NotApplied, NotFound
-from ...locks.holds import check_hold, confirm_hold, convert_ttl_to_ms, is_held_as_requested
 from ...state.points import Sample
 from ...tasks.waiting import POLL_INTERVAL_S, RunWaiter
 from ...values.rows import HeldLock, MetricSeries, Written

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ...base import portable
-from ...base.forks import detect_fork
+from ...base.threads.forks import detect_fork
 from .. import local_socket
 from ..dialing import NodeAddress, SocketAddresses
 

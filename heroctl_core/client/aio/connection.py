@@ -8,9 +8,9 @@ import re
 from time import monotonic, monotonic_ns
 from typing import Final
 
-from ...base.forks import detect_fork
 from ...base.formatting import describe_error
 from ...base.hidden_values import HiddenBytes
+from ...base.threads.forks import detect_fork
 from ...errors import RightsChanged, Unreachable
 from .. import retry
 from ..credentials import ClientCredentials

@@ -233,8 +233,8 @@ class ClientCoordination:
         Raises:
             UsageError: `work` is not a coroutine function, or no event loop is running.
         """
-        from ...catalogue.coordination.declared_work import AdaptedFunction
         from ...locks.work import LOCK, adapt_arguments
+        from ...services.coordination.declared_work import AdaptedFunction
 
         _require_coroutine_function(work)
         loop = _get_running_loop(f"election {name}")
@@ -264,8 +264,8 @@ class ClientCoordination:
             Invalid: The name, the schedule or an option is not valid.
             UsageError: The function is not a coroutine function, or no event loop is running.
         """
-        from ...catalogue.coordination.declared_work import AdaptedFunction
         from ...locks.work import RUN, adapt_arguments
+        from ...services.coordination.declared_work import AdaptedFunction
         from ..async_run import AsyncActiveRun
 
         loop = _get_running_loop(f"task {name}")

@@ -8,7 +8,7 @@ from typing import Any
 
 from ...base.hidden_values import HiddenBytes, HiddenDict, hide
 from ...base.quoting import as_text
-from ...catalogue.values import check_name, invalid_input, validate_labels, validate_text_map
+from ...services.values import check_name, invalid_input, validate_labels, validate_text_map
 from ...values.rows import IngressRoute, Job, Node, Secret, Setting, Written, unwrap_setting
 from ...values.value import D
 from ..documents import Part, to_plain_json

@@ -9,11 +9,11 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from ...base.clock import parse_optional_time, parse_rfc3339
-from ...catalogue.audit import DEFAULT_LIMIT, AuditRecord
-from ...catalogue.reads import check_limit, check_type
-from ...catalogue.rotation import Progress
 from ...limits import AUDIT_ROWS
 from ...raft.interface import Member
+from ...services.audit import DEFAULT_LIMIT, AuditRecord
+from ...services.reads import check_limit, check_type
+from ...services.rotation import Progress
 from ...values.alerts import Acknowledgement, Alert, Severity
 from ..documents import Document, parse_dataclass
 from ..wire import build_path

@@ -16,8 +16,8 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
 from ...base import portable
-from ...base.forks import detect_fork, register_fork_cleanup
-from ...base.threads import create_library_thread
+from ...base.threads.forks import detect_fork, register_fork_cleanup
+from ...base.threads.library_threads import create_library_thread
 from .. import local_socket
 from ..dialing import NodeAddress, SocketAddresses
 

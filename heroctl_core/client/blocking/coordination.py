@@ -6,10 +6,10 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING
 
 from ...base.properties import atomic_cached_property
-from ...catalogue.coordination.api import CoordinationMixin
+from ...services.coordination.api import CoordinationMixin
 
 if TYPE_CHECKING:
-    from ...base.process_end import AutoCloser
+    from ...base.threads.process_end import AutoCloser
     from ..remote_locks import RemoteLocks, RemoteTasks
     from .calls import ClientTransport
 
@@ -60,7 +60,7 @@ class ClientCoordination(RemoteCoordination):
 
     @atomic_cached_property
     def _auto_closer(self) -> AutoCloser:
-        from ...base.process_end import AutoCloser
+        from ...base.threads.process_end import AutoCloser
 
         return AutoCloser(
             self.close,

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from ...cache.blocking_cache import LocalCopy
 from ...cache.contents import OnChange
-from ...catalogue.values import invalid_input
+from ...services.values import invalid_input
 from ...values.rows import CallResult, ExtensionRow
 from ..documents import Part, parse_call_result, parse_value
 from ..wire import build_path

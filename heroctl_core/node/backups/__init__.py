@@ -1,1 +1,1 @@
-"""Build and check a node's backup services."""
+"""Build and run a node's backup services."""

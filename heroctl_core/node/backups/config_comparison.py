@@ -6,13 +6,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from ...catalogue.records.backup_store import Backups
-from ...catalogue.records.declarations import CONFIG_DIGESTS, HOLD, ORIGIN, REHEARSAL
-from ...catalogue.records.record_types import ConfigDigest
 from ...config.flatten import compute_config_digest
 from ...config.model import Backup, Config
 from ...errors import NotApplied
 from ...raft.interface import Replicator
+from ...services.backup_records.backup_store import Backups
+from ...services.backup_records.declarations import CONFIG_DIGESTS, HOLD, ORIGIN, REHEARSAL
+from ...services.backup_records.record_types import ConfigDigest
 from ...state.rows import BACKUPS
 
 

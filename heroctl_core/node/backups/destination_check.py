@@ -14,7 +14,7 @@ from ...base.clock import SystemClock
 from ...config.destinations import format_destination, format_recover_command
 from ...config.model import Config, Storage
 from ...errors import PermissionMissing, RecoveryError, StorageDenied, StorageError
-from .doctor import INTERACTIVE_RETRY_POLICY, diagnose_backup_destinations
+from ..doctor.service import INTERACTIVE_RETRY_POLICY, diagnose_backup_destinations
 
 
 def check_new_destinations(

@@ -27,14 +27,14 @@ from ...backup.stored_archives import (
 )
 from ...base.formatting import shell_quote
 from ...base.schedule import Schedule
-from ...catalogue.records.backup_records import LOCAL_PREFIX
-from ...catalogue.records.backup_store import Backups
 from ...config.model import Config
 from ...config.retention_policy import RetentionPolicy
 from ...crypto.keys import BackupKey
 from ...raft.datadir.directory import DataDirectory
 from ...raft.interface import Replicator
 from ...recovery.source.claims import delete_settled_claims
+from ...services.backup_records.backup_records import LOCAL_PREFIX
+from ...services.backup_records.backup_store import Backups
 
 
 def open_retention(

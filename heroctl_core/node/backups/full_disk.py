@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from shutil import disk_usage
 from typing import Final
 
-from ...base.files import wrap_os_errors
-from ...catalogue.access_control.authorization import LEADER
+from ...base.files.os_errors import wrap_os_errors
 from ...limits import MIB
 from ...raft.interface import Member
+from ...services.access_control.authorization import LEADER
 from ...values.rows import MetricSeries
 from ..monitoring.self_metrics import DISK_FREE_SERIES
 from ..parts import NodeParts

@@ -6,12 +6,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from ...catalogue.records.backup_records import RunState
-from ...catalogue.records.backup_store import Backups, read_damage
-from ...catalogue.records.declarations import KEY_COPIES
-from ...catalogue.records.failed_checks import has_upload_error
 from ...config.model import Config
 from ...raft.interface import Mode, Replicator
+from ...services.backup_records.backup_records import RunState
+from ...services.backup_records.backup_store import Backups, read_damage
+from ...services.backup_records.declarations import KEY_COPIES
+from ...services.backup_records.failed_checks import has_upload_error
 from ...state.extensions import SHARED_CONFIG
 from ..keys.loading import NodeKeys
 from .config_comparison import has_moved_destinations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from ...backup.health.lag import LagSummary
     from ...backup.health.protection import Protection
     from ...backup.health.recovery_point import RecoveryPoint
-    from ...catalogue.records.damage import DamageFinding
+    from ...services.backup_records.damage import DamageFinding
     from .services import BackupServices
 
 _SHARED_ENABLE_HINT: Final = "to turn them on: heroctl config share FILE"

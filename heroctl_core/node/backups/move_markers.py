@@ -17,16 +17,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ...base.codec import pack, unpack
-from ...base.thread_pool import DaemonThreadPool
-from ...catalogue.records.active_leader import is_active_leader
-from ...catalogue.records.declarations import DESTINATIONS, FORMER_DESTINATIONS
-from ...catalogue.records.record_types import FormerDestination
+from ...base.threads.pool import DaemonThreadPool
 from ...config.model import Backup, Config, Storage
 from ...errors import HeroctlError, StorageUnavailable
+from ...services.backup_records.active_leader import is_active_leader
+from ...services.backup_records.declarations import DESTINATIONS, FORMER_DESTINATIONS
+from ...services.backup_records.record_types import FormerDestination
 
 if TYPE_CHECKING:
-    from ...catalogue.records.backup_store import Backups
     from ...raft.interface import Replicator
+    from ...services.backup_records.backup_store import Backups
     from ..keys.loading import NodeKeys
 
 _LABEL: Final = "heroctl former destination v1"

@@ -17,14 +17,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
+from ...base.files.secret_files import resolve_credential_path
 from ...base.hosts import find_interpreter
+from ...base.interpreter import trim_heap
 from ...base.portable import raise_oom_score
-from ...base.secret_files import resolve_credential_path
-from ...catalogue.records.backup_records import Check
 from ...client.wire import parse_problem
 from ...errors import NodeFault
-from ...interpreter import trim_heap
 from ...recovery.applying.target import RestoreTestResult
+from ...services.backup_records.backup_records import Check
 from ...snapshot.manifest import MadeOf
 
 _KILLED: Final = -9  # The status after SIGKILL, a name that Windows does not define.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import queue  # Its classes are looked up at each use, because gevent may replace them later.
 
-from ...base.threads import create_library_thread, join_threads
+from ...base.threads.library_threads import create_library_thread, join_threads
 from .save_hooks import ExtensionSaveHooks
 from .waits import wait_until
 

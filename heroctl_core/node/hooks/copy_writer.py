@@ -8,15 +8,15 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from ...catalogue.access_control.authorization import LEADER
 from ...errors import CommandRejected, Conflict, HeroctlError
+from ...services.access_control.authorization import LEADER
 from ...state import saved_copy
 from ...state.saved_copy import Head
 from .waits import wait_until
 
 if TYPE_CHECKING:
-    from ...catalogue.catalogue import Catalogue
     from ...raft.interface import Replicator
+    from ...services.catalogue import Catalogue
     from ...state.extensions import Extension
 
 _RETRIES: Final = 6  # If all members save at the same time, one of them succeeds in each round.

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from ...base.logged_errors import redact_exception
-from ...base.threads import create_library_thread
+from ...base.threads.library_threads import create_library_thread
 from ...errors import HeroctlError
 from ...state.saved_copy import Head
 from .calls import HookCalls, describe_error

@@ -11,11 +11,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ...base.callbacks import log_callback_error
-from ...base.threads import create_library_thread, join_threads
-from ...catalogue.records.backup_store import read_restored_revision
-from ...interpreter import is_dedicated_process
+from ...base.interpreter import is_dedicated_process
+from ...base.threads.library_threads import create_library_thread, join_threads
 from ...raft.datadir.header import RESTORED_INDEX
 from ...raft.interface import Mode
+from ...services.backup_records.backup_store import read_restored_revision
 from ...state.extensions import Extension
 from ...state.saved_copy import HEAD
 from .calls import HookCalls
@@ -27,9 +27,9 @@ from .snapshot_hooks import SnapshotHooks
 from .waits import Opening
 
 if TYPE_CHECKING:
-    from ...catalogue.catalogue import Catalogue
     from ...raft.datadir.directory import DataDirectory
     from ...raft.runtime import Runtime
+    from ...services.catalogue import Catalogue
 
 _POLL_INTERVAL_S: Final = 0.1  # The hooks do not see a mode that lasts only a moment.
 _IDLE_INTERVAL_S: Final = 2.0  # A stuck engine or `apply` cannot wake the thread.

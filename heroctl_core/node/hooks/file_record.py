@@ -9,7 +9,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
-from ...base.files import create_directory, wrap_os_errors, write_atomic
+from ...base.files.atomic import create_directory, write_atomic
+from ...base.files.os_errors import wrap_os_errors
 from ...base.formatting import shell_quote
 from ...raft.datadir.data_marker import get_marker_path
 

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ...base.clock import rfc3339
-from ...catalogue.records.backup_store import read_restored_revision
-from ...catalogue.records.declarations import RESTORED
-from ...catalogue.records.milestones import find_milestone
 from ...errors import FileFault, NotApplied
 from ...raft.datadir.checks import read_receipt
 from ...raft.datadir.data_marker import DataMarker, read_data_marker, write_data_marker
+from ...services.backup_records.backup_store import read_restored_revision
+from ...services.backup_records.declarations import RESTORED
+from ...services.backup_records.milestones import find_milestone
 from ...state import saved_copy
 from ...state.saved_copy import Head
 from .calls import HookCalls
@@ -28,9 +28,9 @@ from .file_record import FileRecord
 from .replaced_files import keep_data_before_retry, keep_replaced_data
 
 if TYPE_CHECKING:
-    from ...catalogue.catalogue import Catalogue
     from ...raft.datadir.directory import DataDirectory
     from ...raft.runtime import Runtime
+    from ...services.catalogue import Catalogue
     from ...state.table_view import TableView
     from .snapshot_hooks import SnapshotHooks
 

@@ -10,7 +10,8 @@ import re
 from pathlib import Path
 from typing import Final
 
-from ...base.files import create_directory, wrap_os_errors, write_atomic
+from ...base.files.atomic import create_directory, write_atomic
+from ...base.files.os_errors import wrap_os_errors
 from ...raft.datadir.data_marker import HOOKS_DIRECTORY
 from .data_adapter import PresentData
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from ...base.callbacks import log_callback_error
-from ...base.files import create_directory, write_atomic
+from ...base.files.atomic import create_directory, write_atomic
 from ...errors import Busy, FileFault
 from ...raft.datadir.data_marker import HOOKS_DIRECTORY
 from ...state.extensions import Extension, _do_nothing

@@ -19,9 +19,9 @@ from typing import Final
 
 from ...base.callbacks import is_process_exit, log_callback_error
 from ...base.logged_errors import redact_exception
-from ...catalogue.reads import wait_until_current
 from ...errors import HeroctlError, NotApplied, OutcomeUnknown
 from ...raft.interface import Replicator
+from ...services.reads import wait_until_current
 from ...state.extensions import Extension, _do_nothing
 from .calls import HookCalls, describe_error
 from .waits import NOT_OPENED, SETTLE_S, Opening, wait_until

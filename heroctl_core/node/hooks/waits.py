@@ -9,9 +9,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from ...base.cancellation import raise_if_cancelled
-from ...base.deadlines import limit_wait
 from ...base.formatting import shell_quote
+from ...base.threads.cancellation import raise_if_cancelled
+from ...base.threads.deadlines import limit_wait
 
 SETTLE_S: Final = 5.0  # A save waits this long for `open`, and again for `after_restore`.
 NOT_OPENED: Final = "open has not returned yet"

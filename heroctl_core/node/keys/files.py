@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from ...base.files import wrap_os_errors
-from ...base.secret_files import resolve_credential_path
+from ...base.files.os_errors import wrap_os_errors
+from ...base.files.secret_files import resolve_credential_path
 from ...config.model import Backup, Cluster, Config, Node, Tls
 from ...crypto.keys import list_key_ids, load_key_file
 from ...errors import Damaged, FileFault, NoKey, WrongKey

@@ -10,7 +10,6 @@ from dataclasses import replace
 from typing import Protocol
 
 from ...base.clock import Clock
-from ...catalogue.records.declarations import KEY_STATE
 from ...config.model import Config
 from ...crypto.key_state import KeyState
 from ...crypto.keys import BackupKey
@@ -18,6 +17,7 @@ from ...errors import FileFault
 from ...raft.datadir.directory import DataDirectory
 from ...raft.interface import RaftStatus
 from ...raft.network.credentials import DerivedTls, PeerCredentials, TlsCredentials, TlsSource
+from ...services.backup_records.declarations import KEY_STATE
 from ...state.machine import StateMachine
 from .cache import read_key_cache, write_key_cache
 from .loading import NodeKeys, derive_proof_key, get_tls_source

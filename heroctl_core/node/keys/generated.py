@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from ...base.files import fsync_dir, wrap_os_errors
+from ...base.files.atomic import fsync_dir
+from ...base.files.os_errors import wrap_os_errors
 from ...base.hidden_values import HiddenBytes
 from ...crypto.keys import BackupKey, format_key_file, list_key_ids, load_key_file, parse_key
 from ...crypto.sealed import decrypt_with_key, encrypt_with_key, read_wrapping_key_id

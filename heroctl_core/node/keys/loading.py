@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from ...base.addresses import WILDCARD_HOSTS, is_host, split_address
 from ...base.clock import Clock
 from ...base.codec import unpack
-from ...catalogue.records.declarations import KEY_STATE
 from ...config.model import Config
 from ...crypto.key_state import KeyState
 from ...crypto.keys import BackupKey, expand_keys, generate_key_file, list_key_ids, load_key_file
@@ -23,6 +22,7 @@ from ...raft.datadir.old_files import infer_key_in_use
 from ...raft.datadir.stored_state import read_state_until_failure, read_stored_state
 from ...raft.network.authentication import PROOF_LABEL, Certificate
 from ...raft.network.credentials import DerivedTls, TlsCredentials, TlsFiles, TlsSource
+from ...services.backup_records.declarations import KEY_STATE
 from ...state.secrets import KEYRING_KEY
 from .cache import load_key_state, read_key_cache
 from .files import find_missing_key

@@ -21,8 +21,8 @@ from ...state.secrets import KEYRING_KEY
 from .generated import wrap_generated_keys
 
 if TYPE_CHECKING:
-    from ...catalogue.catalogue import Catalogue
-    from ...catalogue.rotation import Rotation
+    from ...services.catalogue import Catalogue
+    from ...services.rotation import Rotation
     from .loading import NodeKeys
 
 log: Final = logging.getLogger("heroctl.keyring")

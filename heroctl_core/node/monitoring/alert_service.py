@@ -12,10 +12,10 @@ from ...alerts.alerts import Alerts
 from ...alerts.function_channel import AlertFunction, open_function_channels
 from ...alerts.join_receipts import JoinReceipts
 from ...alerts.message import NotificationChannel
+from ...base.files.secret_files import read_secret
 from ...base.formatting import shell_quote
 from ...base.hidden_values import HiddenText
 from ...base.memory_limit import get_memory_limit
-from ...base.secret_files import read_secret
 from ...base.text import from_base64
 from ...config.model import AlertChannel, Config, Secret
 from ...errors import ChannelError, FileFault
@@ -71,7 +71,7 @@ def _build_observer(
     from ...alerts.agent_warnings import read_agent_warnings
     from ...alerts.capacity import CapacityReader
     from ...alerts.observer import Observer
-    from .recovery_monitor import RecoveryMonitor
+    from ..auto_recovery.monitor import RecoveryMonitor
 
     data_dir = node.data_dir
     credentials = node.credentials

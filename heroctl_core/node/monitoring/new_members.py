@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
-from ...catalogue.access_control.authorization import LEADER
-from ...catalogue.catalogue import Catalogue
-from ...catalogue.records.backup_store import NEW_MEMBER_MS
-from ...catalogue.records.declarations import FORMER_SIZE, MEMBERS
-from ...catalogue.records.record_types import KnownMembers
 from ...raft.interface import RaftStatus, Replicator
 from ...raft.members.membership import find_unlisted_members
+from ...services.access_control.authorization import LEADER
+from ...services.backup_records.backup_store import NEW_MEMBER_MS
+from ...services.backup_records.declarations import FORMER_SIZE, MEMBERS
+from ...services.backup_records.record_types import KnownMembers
+from ...services.catalogue import Catalogue
 from ...state.audit import NEW_MEMBER_PREFIX
 from ...state.cluster_commands import SaveSnapshot
 

@@ -1,6 +1,6 @@
 """Record a node's commit latency, disk space and backup lag in the metric history.
 
-Samples are taken once a minute. The leader writes cluster-wide metrics in catalogue/maintenance.py.
+Samples are taken once a minute. The leader writes cluster-wide metrics in services/maintenance.py.
 Backup lag is recorded here because it is not part of the replicated state.
 """
 
@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from ...base.files import wrap_os_errors
-from ...catalogue.metrics import Metrics
+from ...base.files.os_errors import wrap_os_errors
 from ...raft.interface import CommitTimes, Replicator
+from ...services.metrics import Metrics
 
 DISK_FREE_SERIES: Final = "heroctl_disk_free_bytes"
 

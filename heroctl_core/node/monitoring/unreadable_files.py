@@ -14,16 +14,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from ...base.access_advice import advise_service_access
-from ...base.files import runs_in_systemd_unit, wrap_os_errors
-from ...base.secret_files import check_is_path_not_secret, read_secret
-from ...catalogue.records.backup_store import Backups
-from ...catalogue.records.declarations import FILE_REPORTS
-from ...catalogue.records.record_types import FileReport
+from ...base.files.access_advice import advise_service_access
+from ...base.files.os_errors import wrap_os_errors
+from ...base.files.secret_files import check_is_path_not_secret, read_secret
+from ...base.systemd import runs_in_systemd_unit
 from ...config.flatten import flatten_config
 from ...config.model import Config
 from ...errors import FileFault, HeroctlError, NotApplied
 from ...raft.interface import Member, Replicator
+from ...services.backup_records.backup_store import Backups
+from ...services.backup_records.declarations import FILE_REPORTS
+from ...services.backup_records.record_types import FileReport
 from ...version import __version__
 
 _REPORT_WAIT_S: Final = 5.0

@@ -11,8 +11,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ...base.files.ownership import chown_to_match_owner
 from ...base.formatting import shell_quote
-from ...base.ownership import chown_to_match_owner
 from ...errors import RecoveryError
 from ...raft.datadir.checks import RECEIPT_FILE, read_receipt
 from ...raft.datadir.directory import DataDirectory

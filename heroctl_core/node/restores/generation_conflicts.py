@@ -15,10 +15,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from ...base.clock import Clock
-from ...catalogue.records.last_loss import follows_final_sign
 from ...errors import RecoveryError
 from ...raft.generations.messages import CONTESTED_HINT
 from ...raft.interface import Mode
+from ...services.backup_records.last_loss import follows_final_sign
 from .engine_calls import call_on_engine
 
 if TYPE_CHECKING:

@@ -20,26 +20,26 @@ from pathlib import Path
 from typing import Final
 
 from ...backup.runs.save import unwrap_keyring
-from ...base.secret_files import read_secret
+from ...base.files.secret_files import read_secret
 from ...base.token_text import extract_token
-from ...catalogue.access_control.authorization import Actor
-from ...catalogue.catalogue import Catalogue
-from ...catalogue.records.backup_records import Check
-from ...catalogue.records.declarations import PAUSED, TEST_HOST
-from ...catalogue.records.record_types import HostingMember, ModeStart
-from ...catalogue.resources.jobs import Jobs
 from ...config.model import Config
 from ...crypto.keys import BackupKey
 from ...errors import ArchiveError, Busy, CommandRejected, FileFault, RecoveryError, TooLarge
 from ...raft.interface import Replicator
 from ...recovery.applying.target import RestoreTestResult
 from ...recovery.facts import RestoreOptions
-from ...recovery.selftest.checks import (
+from ...recovery.restore_tests.checks import (
     ExpectedState,
     examine_archive,
     find_malformed_tables,
     verify_restored_state,
 )
+from ...services.access_control.authorization import Actor
+from ...services.backup_records.backup_records import Check
+from ...services.backup_records.declarations import PAUSED, TEST_HOST
+from ...services.backup_records.record_types import HostingMember, ModeStart
+from ...services.catalogue import Catalogue
+from ...services.resources.jobs import Jobs
 from ...state.names import RESTORE_TEST_JOB
 from .lifecycle import Lifecycle
 

@@ -13,27 +13,27 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from ...backup.runs.save import SnapshotSaver as Saving
-from ...base.file_objects import check_binary_file, copy_to_temporary_file
-from ...base.group_access import reset_data_directory_modes
+from ...base.files.file_objects import check_binary_file, copy_to_temporary_file
+from ...base.files.group_access import reset_data_directory_modes
 from ...base.service import Service
 from ...base.user import expand_own_home
-from ...catalogue.access_control.authorization import OPERATOR, Actor, check_permission
-from ...catalogue.values import (
+from ...config.model import Config
+from ...crypto.keys import load_key_file
+from ...responses.missing_data import check_no_data_missing
+from ...services.access_control.authorization import OPERATOR, Actor, check_permission
+from ...services.values import (
     parse_path_argument,
     validate_confirm_cluster,
     validate_not_ours,
     validate_section_names,
 )
-from ...config.model import Config
-from ...crypto.keys import load_key_file
-from ...responses.missing_data import check_no_data_missing
 from ...values.backups import Snapshot
 from ..opening import MemberArguments, resolve_config
 from .lifecycle import DryRunResult, Lifecycle
 
 if TYPE_CHECKING:
     from ...recovery.planning.plan_json import RestoreReport
-    from .offline import LocalSettings
+    from ..offline.settings import LocalSettings
 
 
 class Snapshots(Service):
@@ -220,7 +220,7 @@ def restore(
     """
     from ...base.clock import SystemClock
     from ...recovery.facts import RestoreOptions
-    from .offline import open_restore
+    from ..offline.restore import open_restore
     from .probing import probe_peers
 
     member = MemberArguments(listen, peers, name, advertise)
@@ -273,7 +273,7 @@ def _describe_stopped_node(config: Config, *, alone: bool) -> LocalSettings:
     from ...crypto.recipients import Recipient
     from ...recovery.shared_config import apply_stored_shared_config
     from ...recovery.source.stored_ends import find_stored_ends
-    from .offline import LocalSettings
+    from ..offline.settings import LocalSettings
 
     keys = [load_key_file(path) for path in config.backup.encryption_key_file]
     config = apply_stored_shared_config(config)

@@ -11,7 +11,7 @@ from importlib import import_module
 from inspect import getattr_static
 from pathlib import Path
 
-from ...base.files import wrap_os_errors
+from ...base.files.os_errors import wrap_os_errors
 from ...base.hosts import find_interpreter
 from ...base.user import expand_own_home
 from ...config.peers import split_peers

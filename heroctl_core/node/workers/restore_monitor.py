@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from ...base.forks import register_fork_cleanup
+from ...base.threads.forks import register_fork_cleanup
 from ...errors import HeroctlError
 from ..hooks.restore_hooks import RestoreHooks
 

@@ -19,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from ...base.forks import register_fork_cleanup
+from ...base.threads.forks import register_fork_cleanup
 from ...client.wire import parse_problem
 from ...errors import HeroctlError, NodeFault
 from .callers import complete_request

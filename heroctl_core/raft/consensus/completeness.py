@@ -2,7 +2,7 @@
 
 A joining member would otherwise answer as an empty cluster, and a restarted one with old revisions
 while it replays its log. The decision is published as `StateMachine.is_incomplete`, which
-catalogue/reads.py enforces. A node without a cluster is always incomplete.
+services/reads.py enforces. A node without a cluster is always incomplete.
 
 The state is complete once the node's log names it as a member and the node has applied what was
 committed by then, or once it has caught up with a leader. A restarted member therefore needs only

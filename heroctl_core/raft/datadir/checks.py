@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, TypedDict, cast
 
-from ...base import files
 from ...base.addresses import split_address
+from ...base.files.os_errors import wrap_os_errors
 from ...errors import Damaged, RecoveryError, UnsupportedVersion, UsageError
 from ..network.handshake import is_restore_id
 from . import header as headers
@@ -47,7 +47,7 @@ def is_claimed(path: Path) -> bool:
         Damaged: node.json is invalid.
         FileFault: The directory cannot be read.
     """
-    with files.wrap_os_errors(path):
+    with wrap_os_errors(path):
         identity = read_identity(path)
         if identity is None:
             return False
@@ -60,7 +60,7 @@ def check_no_foreign_files(path: Path) -> None:
 
     This keeps a mistaken `node.data_dir` from becoming a data directory.
     """
-    with files.wrap_os_errors(path):
+    with wrap_os_errors(path):
         if not os.path.lexists(path) or (path / IDENTITY_FILE).exists():
             return
         if not path.is_dir():
@@ -92,7 +92,7 @@ def read_current_generation_name(file: Path) -> str:
 
     Raises Damaged unless the name has the form NUMBER-RESTOREID.
     """
-    with files.wrap_os_errors(file):
+    with wrap_os_errors(file):
         name = file.read_bytes()[:200].decode(errors="replace").strip()
     number, _, restore_id = name.partition("-")
     if not (number.isascii() and number.isdigit() and is_restore_id(restore_id)):

@@ -6,7 +6,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
-from ...base.files import create_directory, wrap_os_errors
+from ...base.files.atomic import create_directory
+from ...base.files.os_errors import wrap_os_errors
 from ...errors import Damaged
 from ...state.extensions import is_extension_name
 from .identity import read_json, write_json

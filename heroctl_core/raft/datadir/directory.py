@@ -19,9 +19,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Self
 
-from ...base import files, portable
+from ...base import portable
 from ...base.clock import rfc3339
-from ...base.ownership import ensure_subdirectory, write_owned_file
+from ...base.files.atomic import create_directory, fsync_dir, fsync_parents
+from ...base.files.directory_locks import DirLock, lock_dir
+from ...base.files.names import PARTIAL_SUFFIX
+from ...base.files.os_errors import wrap_os_errors
+from ...base.files.ownership import ensure_subdirectory, write_owned_file
+from ...base.files.safety_copies import select_expired_safety_copies
 from ...errors import Damaged, NodeFault, UsageError
 from ..interface import Generation
 from ..log.entry_log import RaftLog
@@ -61,7 +66,7 @@ class DataDirectory:
 
     new_id = staticmethod(lambda: secrets.token_hex(16))  # The simulator replaces this.
 
-    def __init__(self, path: Path, lock: files.DirLock, identity: Identity) -> None:
+    def __init__(self, path: Path, lock: DirLock, identity: Identity) -> None:
         self.path = path
         self._lock = lock
         self.identity = identity
@@ -79,17 +84,17 @@ class DataDirectory:
         path = Path(path).absolute()
         # Check first, so that no lock file is left in an unrelated directory.
         check_no_foreign_files(path)
-        files.create_directory(path)
-        lock = files.lock_dir(path)
+        create_directory(path)
+        lock = lock_dir(path)
         try:
             check_no_foreign_files(path)
-            with files.wrap_os_errors(path):
+            with wrap_os_errors(path):
                 for name in SUBDIRECTORIES:
                     (path / name).mkdir(mode=0o700, exist_ok=True)
             identity = read_identity(path)
             if identity is None:
                 check_no_orphaned_data(path)
-                files.fsync_parents(path)  # The program itself may have just created the directory.
+                fsync_parents(path)  # The program itself may have just created the directory.
                 identity = Identity(node_name, cls.new_id(), cluster_name)
                 write_identity(path, identity)
             if identity.cluster_name != cluster_name and is_claimed(path):
@@ -115,10 +120,10 @@ class DataDirectory:
             UsageError: `path` is not a data directory.
         """
         path = Path(path).absolute()
-        with files.wrap_os_errors(path):
+        with wrap_os_errors(path):
             if not (path / IDENTITY_FILE).is_file():
                 raise UsageError(f"{path} is not a HeroCtl data directory", hint="check --data-dir")
-        lock = files.lock_dir(path)
+        lock = lock_dir(path)
         try:
             identity = read_identity(path)
             if identity is None:
@@ -228,7 +233,7 @@ class DataDirectory:
 
     def _create_generation(self, header: Header) -> None:
         directory = self.generations / header.directory_name
-        with files.wrap_os_errors(directory):
+        with wrap_os_errors(directory):
             # Remove an attempt that never updated CURRENT.
             shutil.rmtree(directory, ignore_errors=True)
             directory.mkdir(mode=0o700)
@@ -239,8 +244,8 @@ class DataDirectory:
     def write_header(self, directory: Path, header: Header) -> None:
         """Durably write header.json, the last step in creating a generation's directory."""
         write_json(directory / "header.json", header.to_value())
-        files.fsync_dir(directory)
-        files.fsync_dir(directory.parent)
+        fsync_dir(directory)
+        fsync_dir(directory.parent)
 
     def make_current(self, header: Header) -> None:
         """Atomically point CURRENT at the generation described by `header`."""
@@ -271,10 +276,10 @@ class DataDirectory:
         quarantine = self.path / "quarantine"
         target = self._find_unused_path(quarantine, source.name)
         _start_retention_period(source)
-        with files.wrap_os_errors(target):
+        with wrap_os_errors(target):
             source.rename(target)
-        files.fsync_dir(quarantine)
-        files.fsync_dir(self.generations)
+        fsync_dir(quarantine)
+        fsync_dir(self.generations)
         self._reset_to_empty_node()
         return target
 
@@ -287,16 +292,16 @@ class DataDirectory:
         generation = self.generation_directory
         self.identity = replace(self.identity, member_id=self.new_id(), cluster_id=None)
         write_identity(self.path, self.identity)
-        with files.wrap_os_errors(self.path):
+        with wrap_os_errors(self.path):
             (self.path / "CURRENT").unlink()
-        files.fsync_dir(self.path)
+        fsync_dir(self.path)
         self.reload()
         shutil.rmtree(generation, ignore_errors=True)
 
     def _reset_to_empty_node(self) -> None:
-        with files.wrap_os_errors(self.path):
+        with wrap_os_errors(self.path):
             (self.path / "CURRENT").unlink(missing_ok=True)
-        files.fsync_dir(self.path)
+        fsync_dir(self.path)
         self.identity = replace(self.identity, member_id=self.new_id(), cluster_id=None)
         write_identity(self.path, self.identity)
         self.clear_marker("contested")
@@ -340,9 +345,9 @@ class DataDirectory:
         return value if self._is_for_current_generation(value) else None
 
     def clear_marker(self, name: str) -> None:
-        with files.wrap_os_errors(self.path):
+        with wrap_os_errors(self.path):
             (self.path / f"{name}.json").unlink(missing_ok=True)
-        files.fsync_dir(self.path)
+        fsync_dir(self.path)
         self._markers[name] = None
 
     def _is_for_current_generation(self, marker: Mapping[str, Any]) -> bool:
@@ -428,12 +433,12 @@ class DataDirectory:
         with suppress(OSError):
             self.spool.rmdir()  # An interrupted command may have left it empty and private to root.
         ensure_subdirectory(self.spool)
-        with files.wrap_os_errors(self.backups):
+        with wrap_os_errors(self.backups):
             # An interrupted run starts again under another name, so nothing would replace these.
-            for partial in self.backups.glob(f"*.tar.gz{files.PARTIAL_SUFFIX}"):
+            for partial in self.backups.glob(f"*.tar.gz{PARTIAL_SUFFIX}"):
                 partial.unlink()
         for parent in (self.generations, self.path / "quarantine"):
-            with files.wrap_os_errors(parent):
+            with wrap_os_errors(parent):
                 self._delete_old_generations(parent)
 
     def _recover_restore_receipt(self) -> None:
@@ -478,7 +483,7 @@ class DataDirectory:
     def _delete_old_generations(self, directory: Path) -> None:
         current = self.header.directory_name if self.header else ""
         retired = (path for path in directory.iterdir() if path.is_dir() and path.name != current)
-        for path in files.select_expired_safety_copies(retired):
+        for path in select_expired_safety_copies(retired):
             shutil.rmtree(path)
 
 
@@ -487,5 +492,5 @@ def _start_retention_period(directory: Path) -> None:
 
     No file inside it is changed, because it may be needed as evidence.
     """
-    with files.wrap_os_errors(directory):
+    with wrap_os_errors(directory):
         os.utime(directory)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from ...base import files
+from ...base.files.names import LOCK_NAME
 from ...errors import NodeFault
 from ..consensus.node import RaftNode
 from ..log.segments import describe_lost_file
@@ -24,7 +24,7 @@ class FileMonitor:
 
     def __init__(self, directory: DataDirectory) -> None:
         self._directory = directory
-        self._lock_path = directory.path / files.LOCK_NAME
+        self._lock_path = directory.path / LOCK_NAME
         self._directory_id = _get_file_id(directory.path)
         self._lock_id = _get_file_id(self._lock_path)
         self._next_check_s = 0.0

@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from ...base import files
-from ...base.group_access import IDENTITY_FILE as IDENTITY_FILE
-from ...base.ownership import write_owned_file
+from ...base.files.group_access import IDENTITY_FILE as IDENTITY_FILE
+from ...base.files.ownership import write_owned_file
+from ...base.files.private_files import read_private_file
 from ...errors import Damaged, UnsupportedVersion
 
 FORMAT: Final = 1
@@ -45,7 +45,7 @@ def read_json(path: Path, *, hint: str = _RECOVERY_HINT) -> dict[str, Any]:
     Raises:
         Damaged: The file is not a JSON object or its checksum does not match.
     """
-    text = files.read_private_file(path, max_bytes=_BYTES_MAX, any_mode=True)
+    text = read_private_file(path, max_bytes=_BYTES_MAX, any_mode=True)
     try:
         value = json.loads(text)
     except (ValueError, RecursionError) as error:

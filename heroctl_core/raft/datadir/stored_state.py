@@ -16,7 +16,6 @@ from ...errors import LogFault, StateDefect
 from ...state.machine import StateMachine
 from ...state.outcome import Stamp
 from ..consensus.apply_failure import explain_apply_failure
-from ..dumps.writer import load_dump
 from ..log.entries import (
     INDEX,
     MEMBERSHIP,
@@ -32,6 +31,7 @@ from ..log.scan import scan_log
 from ..log.unloading import ReadPostponed, iter_loaded_entries, load_entries
 from ..members import membership
 from ..members.membership import Configuration
+from ..snapshots.writer import load_dump
 from .header import Header
 
 

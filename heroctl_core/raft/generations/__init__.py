@@ -31,7 +31,7 @@ Among stored backups (`backup`):
 
 In the replicated state (`catalogue`):
 
-- `catalogue/records/active_leader.py` delays backups until the generation is confirmed.
-- `catalogue/records/collisions.py` and `catalogue/records/missed_writes.py` record
+- `services/backup_records/active_leader.py` delays backups until the generation is confirmed.
+- `services/backup_records/collisions.py` and `services/backup_records/missed_writes.py` record
   the conflicts that `backup` has found, and say when they end.
 """

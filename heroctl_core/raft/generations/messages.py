@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from ...base.formatting import format_count, shell_quote
-from ...recorded_phrases import UNCONFIRMED
+from ...base.recorded_phrases import UNCONFIRMED
 from ...state.envelope import decode
 from ..datadir.header import Header
 from ..log.entries import REGULAR, Entry, decode_commands, get_kind

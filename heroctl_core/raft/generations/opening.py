@@ -11,17 +11,17 @@ from contextlib import suppress
 from typing import Final
 
 from ...base.clock import Clock
-from ...base.deadlines import limit_wait
+from ...base.threads.deadlines import limit_wait
 from ...errors import HeroctlError, RecoveryError
 from ...state.extensions import Extension
 from ...state.machine import StateMachine
 from ..consensus.elections import Timing
 from ..consensus.node import RaftNode
 from ..datadir.directory import DataDirectory
-from ..dumps.store import DiskDumpStore
 from ..interface import AdminOperation
 from ..log.entry_log import RaftLog
 from ..network.transport import Transport
+from ..snapshots.store import DiskDumpStore
 from .messages import HAS_QUORUM_HINT
 
 # A shutdown waits at most this many election timeouts for in-flight work.

@@ -11,7 +11,7 @@ import threading
 from pathlib import Path
 
 from ...base import portable
-from ...base.thread_starts import start_or_run
+from ...base.threads.starts import start_or_run
 
 
 class Disk:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from ... import limits
-from ...base import files
+from ...base.files.os_errors import wrap_os_errors
 from ...errors import LogFull
 from .entry_log import SEGMENT_BYTES
 
@@ -40,6 +40,6 @@ class DiskSpaceMonitor:
         if self.shortage is None or now_s < self._next_check_s:
             return False
         self._next_check_s = now_s + _CHECK_EVERY_S
-        with files.wrap_os_errors(self._path):
+        with wrap_os_errors(self._path):
             disk = os.statvfs(self._path)
         return disk.f_bavail * disk.f_frsize >= _NEEDED_BYTES

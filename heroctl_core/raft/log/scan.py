@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, cast
 
-from ...base.files import advise_access
+from ...base.files.os_errors import advise_access
 from ...errors import LogFault, NotAnArchive
 from . import records, segments
 from .entries import REGULAR, get_kind

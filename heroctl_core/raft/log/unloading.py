@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from ... import limits
-from ...base.file_limit import EXHAUSTED
+from ...base.files.file_limit import EXHAUSTED
 from . import segments
 from .entries import INDEX, Entry
 

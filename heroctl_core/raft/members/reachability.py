@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from ...base.formatting import shell_quote
-from ...recorded_phrases import UNREACHABLE_MEMBER
+from ...base.recorded_phrases import UNREACHABLE_MEMBER
 from ..network.handshake import Hello
 from .membership import find_unlisted_members
 

@@ -16,11 +16,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from ...base import secret_files
 from ...base.addresses import is_host
 from ...base.clock import Clock, rfc3339
+from ...base.files import secret_files
+from ...base.files.secret_files import resolve_credential_path
 from ...base.portable import open_memory_file
-from ...base.secret_files import resolve_credential_path
 from ...crypto import pem
 from ...crypto.keys import BackupKey
 from ...crypto.pem import (

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from ... import limits
 from ...base import codec
-from ...base.thread_pool import DaemonThreadPool
+from ...base.threads.pool import DaemonThreadPool
 from ...errors import WrongKey
 from .authentication import NONCE_BYTES, Greeting, HandshakeResult, PeerHandshake
 from .channel import FRAME_HEAD, NO_TAG

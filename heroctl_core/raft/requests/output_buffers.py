@@ -41,7 +41,7 @@ class OutputBuffers:
                 del self._buffers[key]
 
     def handle_request(self, request: str, now_s: float) -> bytes | HeroctlError:
-        """Execute a JSON request of catalogue/job_output.py, and return the JSON response."""
+        """Execute a JSON request of services/job_output.py, and return the JSON response."""
         try:
             match json.loads(request):
                 case ["poll", str(key), int(offset)]:

@@ -13,11 +13,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, cast
 
-from ...base import files
 from ...base.clock import rfc3339
-from ...base.ownership import chown_to_match_owner, ensure_subdirectory
-from ...catalogue.records.declarations import RESTORED
-from ...catalogue.records.milestones import find_milestone
+from ...base.files.atomic import fsync_dir
+from ...base.files.os_errors import wrap_os_errors
+from ...base.files.ownership import chown_to_match_owner, ensure_subdirectory
 from ...crypto.keys import BackupKey
 from ...errors import ArchiveError, FileFault, HeroctlError, NodeFault, RecoveryError
 from ...raft.datadir.checks import (
@@ -32,11 +31,13 @@ from ...raft.datadir.header import RESTORED_INDEX, Header
 from ...raft.datadir.identity import Identity, read_json, write_json
 from ...raft.datadir.old_files import has_run_without_declaration
 from ...raft.datadir.stored_state import StoredState, read_state_until_failure
-from ...raft.dumps.writer import write_dump
 from ...raft.generations.markers import is_confirmed
 from ...raft.interface import Generation
 from ...raft.log.entry_log import RaftLog
 from ...raft.members.membership import Configuration, MemberSpec
+from ...raft.snapshots.writer import write_dump
+from ...services.backup_records.declarations import RESTORED
+from ...services.backup_records.milestones import find_milestone
 from ...state.extensions import SHARED_CONFIG
 from ...state.machine import DumpState
 from ...state.shared_config import SHARED_CONFIG_KEY
@@ -239,7 +240,7 @@ class DataDirTarget:
                 for leftover in self.spool.glob("*"):  # Killed restores leave files here.
                     shutil.rmtree(leftover, ignore_errors=True)
         for path in (self.spool, self.backups, self._data_dir.generations):
-            with files.wrap_os_errors(path):
+            with wrap_os_errors(path):
                 path.mkdir(mode=0o700, exist_ok=True)
         chown_to_match_owner(self._data_dir.path, self._data_dir.path)
 
@@ -314,10 +315,10 @@ class DataDirTarget:
         """Move the staged generation into the generations directory with one rename."""
         name = f"{plan.generation}-{plan.restore_id}"
         target = self._data_dir.generations / name
-        with files.wrap_os_errors(target):
+        with wrap_os_errors(target):
             (self.spool / name).rename(target)
-        files.fsync_dir(target.parent)
-        files.fsync_dir(self.spool)
+        fsync_dir(target.parent)
+        fsync_dir(self.spool)
 
     def switch(self, plan: RestorePlan, over: TargetState | None = None) -> int:
         """Make the new generation current. There are no writers that could prevent this."""

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from ...catalogue.records.backup_records import Check
 from ...crypto.keys import BackupKey
 from ...errors import HeroctlError
 from ...raft.datadir.checks import Receipt
+from ...services.backup_records.backup_records import Check
 from ...state.audit import Audit
 from ...state.machine import DumpState
 from ...state.view import View

@@ -13,10 +13,11 @@ from pathlib import Path
 from typing import Final
 
 from ...base.clock import rfc3339
-from ...base.files import create_directory, fsync_dir, wrap_os_errors
-from ...base.ownership import ensure_subdirectory, write_owned_file
-from ...catalogue.records.backup_records import Check, RestoreTest, to_json
+from ...base.files.atomic import create_directory, fsync_dir
+from ...base.files.os_errors import wrap_os_errors
+from ...base.files.ownership import ensure_subdirectory, write_owned_file
 from ...responses.backups import EvidenceJson
+from ...services.backup_records.backup_records import Check, RestoreTest, to_json
 
 MAX_STORED_REPORTS: Final = 100
 # The format whose path is reported to the user. It is written last.

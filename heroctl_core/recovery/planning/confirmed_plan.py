@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from ...base.kinds import EXTRA_SECTIONS
 from ...errors import CommandRejected
-from ...kinds import EXTRA_SECTIONS
 from ...state.extensions import is_extension
 from ..facts import METRICS, Loss
 from .content import is_loss_of_saved_copy

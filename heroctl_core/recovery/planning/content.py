@@ -14,10 +14,10 @@ from typing import Final
 
 from ...base.codec import pack, unpack
 from ...base.json_text import is_same_json, replace_non_json_values
-from ...catalogue.records.declarations import PAUSED, RESTORED
 from ...crypto.keys import BackupKey
 from ...crypto.sealed import Keyring
 from ...errors import ArchiveError, Damaged, StateDefect
+from ...services.backup_records.declarations import PAUSED, RESTORED
 from ...snapshot.archive import ArchiveReader
 from ...snapshot.diff import DiffSide, UndecodableValue, decode_user_fields
 from ...snapshot.manifest import DIGESTS

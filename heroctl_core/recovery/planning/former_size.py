@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from ...catalogue.records.declarations import FORMER_SIZE
-from ...catalogue.records.record_types import FormerSize
 from ...config.shared import open_shared_config
 from ...errors import ArchiveError, ConfigError
+from ...services.backup_records.declarations import FORMER_SIZE
+from ...services.backup_records.record_types import FormerSize
 from ...state.extensions import SHARED_CONFIG
 from ...state.shared_config import SHARED_CONFIG_KEY
 

@@ -8,8 +8,8 @@ from typing import Final
 from ...backup.naming.timelines import add_replaced_timelines
 from ...base.clock import rfc3339
 from ...base.codec import unpack
-from ...catalogue.records.backup_records import RetentionHold
-from ...catalogue.records.declarations import (
+from ...services.backup_records.backup_records import RetentionHold
+from ...services.backup_records.declarations import (
     HOLD,
     KEY_COPIES,
     MISSED_WRITES,
@@ -17,7 +17,7 @@ from ...catalogue.records.declarations import (
     REHEARSAL,
     REPLACES,
 )
-from ...catalogue.records.record_types import (
+from ...services.backup_records.record_types import (
     KeyCopy,
     MissedWrites,
     ReplacedTimelines,

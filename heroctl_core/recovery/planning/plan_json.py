@@ -7,9 +7,9 @@ from pathlib import Path
 
 from ...base.clock import parse_rfc3339, rfc3339
 from ...base.formatting import format_count, format_count_with_names, format_row_counts
-from ...catalogue.records.backup_records import Check
 from ...raft.datadir.checks import Receipt
 from ...responses.restores import LossJson, MadeOfJson, PlanJson, RestoreReportJson
+from ...services.backup_records.backup_records import Check
 from ...snapshot.manifest import ManifestHeader
 from ...values.timeline_ids import get_generation
 from ..facts import ROW_OUTCOMES, Loss

@@ -9,8 +9,8 @@ from ...backup.health.damage_recorder import DamageRecorder
 from ...backup.inventory.catalog import Catalog
 from ...backup.inventory.coverage import ReadResults, assess
 from ...backup.inventory.findings import ExpectedContents, Judgement
-from ...catalogue.records.damage import DamageFinding
 from ...errors import ArchiveError, HeroctlError
+from ...services.backup_records.damage import DamageFinding
 from ...values.timeline_ids import format_timeline_id
 from .downloads import Downloader, Reporter
 from .replay import Replay

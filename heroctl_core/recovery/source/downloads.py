@@ -14,8 +14,9 @@ from ...backup.inventory.catalog import StoredSnapshot, list_former_snapshots
 from ...backup.naming.names import parse_archive_name, strip_version
 from ...backup.storage.base import BackupStorage, ProgressCallback, no_progress
 from ...backup.storage.sources import fetch
-from ...base.files import AtomicFile, wrap_os_errors
-from ...base.temporary_files import temporary_directory
+from ...base.files.atomic import AtomicFile
+from ...base.files.os_errors import wrap_os_errors
+from ...base.files.temporary_files import temporary_directory
 from ...crypto.keys import BackupKey
 from ...errors import (
     ArchiveError,

@@ -13,8 +13,8 @@ from ...backup.inventory.coverage import Assessment, Gap, Listing, ReadResults, 
 from ...backup.inventory.findings import ExpectedContents
 from ...backup.naming.object_metadata import KEY_IDS
 from ...backup.naming.timelines import StateQuery, TimelineConflict, select_timeline
-from ...base.cancellation import iter_cancellable
 from ...base.clock import format_optional_time, rfc3339
+from ...base.threads.cancellation import iter_cancellable
 from ...crypto.keys import BackupKey, list_key_ids
 from ...errors import ArchiveError, HeroctlError, NoKey, StorageError, WrongKey
 from ...responses.backups import RangeJson, TimelineJson, TimelineReportJson

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import Final
 
-from ...base.deadlines import limit_wait
+from ...base.threads.deadlines import limit_wait
 from ...client import local_socket
 from ...config.model import Limits
 from ...errors import HeroctlError, UsageError

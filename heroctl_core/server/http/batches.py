@@ -13,9 +13,9 @@ from types import MappingProxyType
 from typing import Final, NamedTuple, cast
 
 from ... import limits
-from ...catalogue.access_control.conflict_redaction import redact_outcome
-from ...catalogue.writes import PreparedWrite, build_rejection_error
 from ...errors import HeroctlError, NotApplied, Overloaded, UsageError
+from ...services.access_control.conflict_redaction import redact_outcome
+from ...services.writes import PreparedWrite, build_rejection_error
 from ...state.commands import Command
 from ...state.outcome import Outcome, Rejected
 from .. import wire

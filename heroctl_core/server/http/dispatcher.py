@@ -12,14 +12,14 @@ from pathlib import Path
 from typing import Final
 
 from ... import limits
-from ...base.cancellation import cancellation_scope
-from ...catalogue.access_control.authorization import Actor
-from ...catalogue.access_control.conflict_redaction import redact_outcome
-from ...catalogue.access_control.revocation import convert_to_write_error
-from ...catalogue.writes import unwrap_outcome
+from ...base.threads.cancellation import cancellation_scope
 from ...config.model import Limits
 from ...errors import HeroctlError, Interrupted, NoLeader, NotApplied, Overloaded, UsageError
 from ...responses.backup_waits import AWAIT_HEADER, parse_await_header
+from ...services.access_control.authorization import Actor
+from ...services.access_control.conflict_redaction import redact_outcome
+from ...services.access_control.revocation import convert_to_write_error
+from ...services.writes import unwrap_outcome
 from ...state.commands import Command
 from ...state.outcome import Outcome
 from .. import wire

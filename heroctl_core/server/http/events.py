@@ -13,10 +13,10 @@ from typing import Final
 
 from ... import limits
 from ...base.portable import seconds_since_boot
-from ...catalogue.watching.cursor_age import CursorAge
-from ...catalogue.watching.subjects import SHARED_FOR_S
 from ...errors import HeroctlError
 from ...responses.resources import ChangeJson
+from ...services.watching.cursor_age import CursorAge
+from ...services.watching.subjects import SHARED_FOR_S
 from ...values.rows import Change
 from .. import documents, wire
 

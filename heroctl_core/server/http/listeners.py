@@ -14,7 +14,7 @@ from typing import Any, Final
 from ... import limits
 from ...base import portable
 from ...base.addresses import split_address
-from ...base.file_limit import EXHAUSTED, accept_failures, is_reserved_descriptor
+from ...base.files.file_limit import EXHAUSTED, accept_failures, is_reserved_descriptor
 from ...errors import Busy, ConfigError
 
 # Each connection has 80 kB of buffers, even before its TLS handshake.

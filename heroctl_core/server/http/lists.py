@@ -13,9 +13,9 @@ from functools import partial
 from typing import Final, TypeVar
 
 from ... import limits
-from ...base.cancellation import cancellation_scope
-from ...catalogue.access_control.authorization import Actor, collect_visibility_rules
+from ...base.threads.cancellation import cancellation_scope
 from ...errors import RightsChanged
+from ...services.access_control.authorization import Actor, collect_visibility_rules
 from ..node_interface import ApiNode
 from ..pages import ListEncoder
 from ..route import Route

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from time import monotonic
 
-from ...catalogue.records.notifications import RecordNotifier
+from ...services.backup_records.notifications import RecordNotifier
 from ..route import HandlerResult
 from ..wire import ApiReply
 from .pool import EventLoopInbox

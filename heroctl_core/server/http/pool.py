@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from ...base.thread_pool import DaemonThreadPool
+from ...base.threads.pool import DaemonThreadPool
 from .admission import FairQueue
 
 T = TypeVar("T")

@@ -14,14 +14,15 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from ... import limits
-from ...base.companions import run_on_companion
-from ...base.files import wrap_os_errors, write_all
+from ...base.files.atomic import write_all
+from ...base.files.os_errors import wrap_os_errors
 from ...base.formatting import format_repr_digest
-from ...catalogue.access_control.authorization import Actor, check_no_rows_hidden
-from ...catalogue.values import invalid_input
+from ...base.threads.companions import run_on_companion
 from ...crypto.keys import KEY_BYTES, parse_key
 from ...errors import CommandRejected, Overloaded
 from ...responses.restores import FILE_KEY_HEADER, KEY_HEADER
+from ...services.access_control.authorization import Actor, check_no_rows_hidden
+from ...services.values import invalid_input
 from .. import restores, wire
 from ..node_interface import ApiNode
 from .auth import NO_ACTOR, RequestAuthenticator, make_unauthenticated_error

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import AsyncClient, Client
 from heroctl_core.client import retry
 from heroctl_core.client.response_parser import ResponseParser

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.errors import HeroctlError, NodeFault, OutcomeUnknown
 from tests.harness.forked import ForkedCluster

@@ -19,9 +19,9 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from heroctl_core import Client
-from heroctl_core.catalogue.records.backup_records import LOCAL_PREFIX
 from heroctl_core.server import openapi
 from heroctl_core.server.routes import ROUTES
+from heroctl_core.services.backup_records.backup_records import LOCAL_PREFIX
 from tests.harness.forked import ForkedCluster
 from tests.harness.samples.api_examples import HELD_LOCK, LEASE, NAME, seed
 

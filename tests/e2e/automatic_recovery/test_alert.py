@@ -14,8 +14,8 @@ from heroctl_core.alerts.message import AlertMessage, Event
 from heroctl_core.alerts.rules import evaluate_rules
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.errors import StorageDenied
+from heroctl_core.node.auto_recovery.sign_writer import SignWriter
 from heroctl_core.node.monitoring import alert_service
-from heroctl_core.node.restores.sign_writer import SignWriter
 from heroctl_core.raft.generations.rules import Hold
 from heroctl_core.values.alerts import Alert
 from tests.harness.polling import wait

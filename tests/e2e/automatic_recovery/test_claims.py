@@ -9,13 +9,13 @@ from unittest.mock import Mock
 import pytest
 
 from heroctl_core.backup.continuous.final_upload import FinalUpload
-from heroctl_core.catalogue.write_gate import WriteGate
 from heroctl_core.errors import StorageUnavailable
 from heroctl_core.node.restores import confirmation
 from heroctl_core.recovery.applying.confirmation import ConfirmationAttempt
 from heroctl_core.recovery.automatic import procedure
 from heroctl_core.recovery.source import repository
 from heroctl_core.recovery.source.claims import AUTOMATIC_CLAIM, build_claim_name
+from heroctl_core.services.write_gate import WriteGate
 from heroctl_core.values.timeline_ids import format_timeline_id
 from tests.harness.backups.repairing_node import fail_with
 from tests.harness.polling import DEADLINE_S, wait

@@ -15,8 +15,8 @@ from heroctl_core.backup.naming.names import parse_segment_name
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import StorageDenied
-from heroctl_core.node.backups import recovery_doctor
-from heroctl_core.node.backups.doctor import examine_backup_setup
+from heroctl_core.node.doctor import auto_recovery
+from heroctl_core.node.doctor.service import examine_backup_setup
 from heroctl_core.recovery.source.claims import AUTOMATIC_CLAIM, build_claim_name
 from heroctl_core.values.timeline_ids import format_timeline_id
 from tests.harness.polling import DEADLINE_S, wait
@@ -27,7 +27,7 @@ RECOVERS = "ok: an empty node would recover revision"
 
 @pytest.fixture(autouse=True)
 def _retry_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recovery_doctor, "_RETRY_DELAYS_S", (0.0,))
+    monkeypatch.setattr(auto_recovery, "_RETRY_DELAYS_S", (0.0,))
 
 
 @pytest.fixture
@@ -182,7 +182,7 @@ def test_holding_node_names_its_own_obstacle(site: RecoveringSite) -> None:
 
 def test_peer_that_is_not_a_member_is_named(node: ControlPlane, site: RecoveringSite) -> None:
     raft = replace(node.config.raft, peers={"gone": site.addresses[0]})
-    context = recovery_doctor.observe_recovery(node._wiring.parts, None)
+    context = auto_recovery.observe_recovery(node._wiring.parts, None)
     findings = examine_backup_setup(
         replace(node.config, raft=raft), observe_recovery=lambda: context
     )

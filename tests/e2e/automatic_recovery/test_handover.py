@@ -17,7 +17,7 @@ from heroctl_core import Client, connect
 from heroctl_core.backup.conflicts import missed_writes
 from heroctl_core.backup.runs import scheduler
 from heroctl_core.backup.storage.directory import DirectoryStorage
-from heroctl_core.base.thread_pool import DaemonThreadPool
+from heroctl_core.base.threads.pool import DaemonThreadPool
 from heroctl_core.client.blocking import backup_procedures
 from heroctl_core.errors import (
     HeroctlError,
@@ -26,12 +26,8 @@ from heroctl_core.errors import (
     PartialCopy,
     StorageUnavailable,
 )
-from heroctl_core.node.restores import (
-    automatic_recovery,
-    confirmation,
-    sign_destination,
-    sign_writer,
-)
+from heroctl_core.node.auto_recovery import runner, sign_destination, sign_writer
+from heroctl_core.node.restores import confirmation
 from heroctl_core.recovery.applying.confirmation import ConfirmationAttempt
 from heroctl_core.recovery.automatic import rules
 from heroctl_core.recovery.source import stored_ends
@@ -205,7 +201,7 @@ def test_restart_of_an_unconfirmed_recovery_waits_for_the_confirmation(
     site, refused, monkeypatch, caplog
 ):
     """Its writes would not be backed up, and its successor would report that none is lost."""
-    monkeypatch.setattr(automatic_recovery, "_CONFIRMATION_GRACE_S", 0.0)
+    monkeypatch.setattr(runner, "_CONFIRMATION_GRACE_S", 0.0)
     monkeypatch.setattr(confirmation, "_RETRY_S", (0.1, 0.1))
     run_release(site, "first")
     refused.add(".claim")

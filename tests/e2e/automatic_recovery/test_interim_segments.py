@@ -13,7 +13,7 @@ from heroctl_core.backup.continuous import interim_cleaner, segment_writer
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import StorageUnavailable
-from heroctl_core.node.restores import sign_destination
+from heroctl_core.node.auto_recovery import sign_destination
 from heroctl_core.recovery.source.repository import BackupRepository
 from tests.harness.polling import wait
 from tests.harness.sites.directory_outages import intercept_directories

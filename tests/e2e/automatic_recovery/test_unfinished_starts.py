@@ -13,7 +13,7 @@ import pytest
 from heroctl_cli import main
 from heroctl_core.backup.continuous import stored_writes
 from heroctl_core.errors import OutcomeUnknown
-from heroctl_core.node.restores import handover, sign_writer
+from heroctl_core.node.auto_recovery import handover, sign_writer
 from heroctl_core.recovery.automatic import rules
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.sites.recovering_service import close_despite_failed_upload

@@ -13,8 +13,6 @@ from heroctl_core import Client, ControlPlane, TypedExtension
 from heroctl_core.backup.continuous import stored_writes
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.catalogue.records.collisions import ACCEPT_COMMAND
-from heroctl_core.catalogue.rotation import Rotation
 from heroctl_core.errors import (
     Conflict,
     NotApplied,
@@ -22,7 +20,10 @@ from heroctl_core.errors import (
     PermissionMissing,
     UsageError,
 )
-from heroctl_core.node.restores import lifecycle, sign_destination
+from heroctl_core.node.auto_recovery import sign_destination
+from heroctl_core.node.restores import lifecycle
+from heroctl_core.services.backup_records.collisions import ACCEPT_COMMAND
+from heroctl_core.services.rotation import Rotation
 from tests.harness.cli.subprocesses import heroctl
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.sites.directory_outages import intercept_directories, refuse_uploads

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.forked import ForkedCluster, run_command
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults

@@ -11,9 +11,9 @@ import pytest
 
 from heroctl_core import ControlPlane
 from heroctl_core.backup.storage.mount_point import MOUNT_HINT
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
-from heroctl_core.catalogue.records.backup_records import SELF_REPAIR, Run, RunState
-from heroctl_core.node.backups.doctor import examine_backup_setup
+from heroctl_core.node.doctor.service import examine_backup_setup
+from heroctl_core.services.access_control.authorization import OPERATOR
+from heroctl_core.services.backup_records.backup_records import SELF_REPAIR, Run, RunState
 from tests.harness.polling import wait
 from tests.harness.sites.recovering_service import RecoveringService
 

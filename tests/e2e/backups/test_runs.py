@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 import yaml
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.directory import DirectoryStorage

@@ -11,9 +11,9 @@ import pytest
 from heroctl_core import Client, ControlPlane, SnapshotHooks, generate_key_file
 from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.errors import PartialCopy
 from heroctl_core.node.hooks import data_thread
+from heroctl_core.services.access_control.authorization import OPERATOR
 from tests.harness.forked import run_command
 from tests.harness.operators.operated_site import corrupt
 from tests.harness.polling import wait

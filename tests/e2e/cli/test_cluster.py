@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core.errors import ReadOnly
 from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster

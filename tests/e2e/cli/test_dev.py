@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_cli.cluster.local_dev import find_dev_command
+from heroctl_cli.local.cluster import LocalCluster
+from heroctl_cli.local.dev_directory import find_dev_command
 from tests.harness.cli.subprocesses import heroctl, make_environment
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.polling import wait

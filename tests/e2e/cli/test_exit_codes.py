@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from tests.harness.cli.subprocesses import heroctl, make_environment
 from tests.harness.forked import ForkedCluster
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalNode
+from heroctl_cli.local.cluster import LocalNode
 from heroctl_core.crypto.pki import CA_CERTIFICATE, issue_certificate
 from heroctl_core.errors import Busy, CommandRejected, NoKey
 from tests.harness.cli.subprocesses import heroctl, make_environment
@@ -31,7 +31,7 @@ class LateSignal:
         send(number)
 
 def send_signals(event, arguments):
-    if event == "import" and arguments[0] in ("heroctl_core.control_plane", LATE_IMPORT):
+    if event == "import" and arguments[0] in ("heroctl_core.node.control_plane", LATE_IMPORT):
         signal.raise_signal(signal.SIGHUP)
         if arguments[0] == LATE_IMPORT:
             signal.raise_signal(signal.SIGTERM)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from tests.harness.cli.subprocesses import WAIT_S, heroctl, make_environment
 
 

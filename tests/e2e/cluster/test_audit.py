@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.catalogue.audit import verify_chain
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import NodeFault
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.raft.health import divergence
 from heroctl_core.raft.interface import AdminOperation
+from heroctl_core.services.audit import verify_chain
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.state.audit import Audit
 from tests.harness.polling import wait

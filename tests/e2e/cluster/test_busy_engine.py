@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import ControlPlane, Mode, interpreter
+from heroctl_core import ControlPlane, Mode
+from heroctl_core.base import interpreter
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.raft import runtime
 from heroctl_core.raft.network.transport import Transport

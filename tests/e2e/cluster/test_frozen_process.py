@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.client.dialing import NodeAddress
 from tests.harness.forked import ForkedCluster

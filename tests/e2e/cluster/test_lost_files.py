@@ -12,7 +12,8 @@ import pytest
 from heroctl_core import ControlPlane, Mode
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NodeFault, OutcomeUnknown, ReadOnly
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.raft.datadir import file_monitor
 from heroctl_core.recovery.facts import RestoreOptions
 from tests.harness.polling import wait
@@ -93,8 +94,8 @@ def test_the_state_can_be_rescued_after_a_file_is_lost(
         plane.jobs.put("db", {})
 
     plane.snapshot.save(tmp_path / "rescue.tar.gz")
-    local = offline.LocalSettings(tmp_path / "new", [load_key_file(tmp_path / "key")])
-    with offline.open_restore(
+    local = LocalSettings(tmp_path / "new", [load_key_file(tmp_path / "key")])
+    with open_restore(
         tmp_path / "rescue.tar.gz", local, RestoreOptions(), probe=lambda _: []
     ) as prepared:
         assert prepared.content.view.get("jobs", "web") is not None

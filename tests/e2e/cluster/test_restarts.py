@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.config.model import Backup, Cluster
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import CommandRejected, NodeFault, NotApplied, OutcomeUnknown, ReadOnly
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.raft.interface import Mode
 from heroctl_core.server.status import Status
 from heroctl_core.snapshot.archive import open_archive

@@ -16,7 +16,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.pki import CA_CERTIFICATE

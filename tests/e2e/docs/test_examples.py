@@ -19,8 +19,8 @@ from urllib.request import Request, urlopen
 import pytest
 
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
+from heroctl_core.node.control_plane import ControlPlane
 from tests.harness.forked import run_command
 from tests.harness.paths import ROOT
 from tests.harness.polling import wait

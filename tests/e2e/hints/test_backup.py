@@ -14,9 +14,9 @@ import pytest
 
 from heroctl_core import ControlPlane
 from heroctl_core.backup.storage.mount_point import MOUNT_HINT
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
-from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.crypto.sealed import Keyring
+from heroctl_core.services.access_control.authorization import OPERATOR
+from heroctl_core.services.backup_records.declarations import RESTORE_TESTS
 from heroctl_core.state.commands import PutSecret
 from tests.harness.operators.operated_site import (
     DAY_S,
@@ -294,7 +294,7 @@ def test_undecryptable_former_version_of_a_secret(node: SiteMachine) -> None:
 
 def test_record_of_a_newer_release(site: OperatedSite, node: SiteMachine) -> None:
     """An older release is imitated by a parser that rejects the record of a restore test."""
-    parser = "heroctl_core.catalogue.records.backup_store.RESTORE_TESTS"
+    parser = "heroctl_core.services.backup_records.backup_store.RESTORE_TESTS"
     node.must("backup", "test", "--run")
     site.constants[parser] = replace(RESTORE_TESTS, parser=int)
     node.restart()

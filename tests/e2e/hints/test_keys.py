@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.commands.key_change import _WAITS
+from heroctl_cli.commands.key_finish import _WAITS
 from heroctl_core import Client
 from heroctl_core.crypto.pki import NODE_DAYS, create_ca, issue_certificate
 from tests.harness.operators.operated_site import CLUSTER, HOUR_S, OperatedSite, SiteMachine
@@ -75,7 +75,7 @@ def test_finish_with_a_part_of_the_kit(site: OperatedSite, changing: SiteMachine
 def test_finish_with_a_stored_token(site: OperatedSite, changing: SiteMachine) -> None:
     changing.must("acl", "bootstrap")
     waits = _WAITS | {"clients": (0.0, *_WAITS["clients"][1:])}
-    site.constants["heroctl_cli.commands.key_change._WAITS"] = waits
+    site.constants["heroctl_cli.commands.key_finish._WAITS"] = waits
     with changing.operate(situation="only stored") as operator:
         operator.resolve_refusal("trusted the new CA: operator", *FINISH, site.kit)
 

@@ -7,7 +7,7 @@ import os
 from contextlib import ExitStack
 from pathlib import Path
 
-from heroctl_cli.cluster.local_agents import LocalAgent
+from heroctl_cli.local.agents import LocalAgent
 from heroctl_core import Client, Rule
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.forked import ForkedCluster, run_command

@@ -11,7 +11,6 @@ from unittest.mock import Mock
 import pytest
 
 from heroctl_core.config.model import AlertChannel, Backup, Secret
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import (
     CommandRejected,
@@ -26,6 +25,7 @@ from heroctl_core.errors import (
     WrongKey,
 )
 from heroctl_core.node.backups.services import NodeBackups
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.raft.log.disk import Disk
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.outcome import Applied

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import ControlPlane
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.other_systems import build_environment
@@ -108,7 +108,7 @@ def test_macos_reads_mounts_and_boot_id_from_its_tools(tmp_path: Path) -> None:
         (tmp_path / name).write_text(f"#!/bin/sh\necho '{output}'\n")
         (tmp_path / name).chmod(0o700)
     program = """
-from heroctl_core.base import mounts, portable
+from heroctl_core.base.files import mounts; from heroctl_core.base import portable
 print(*map(mounts.detect_file_system, ("/Users/ann", "/Volumes/My Share/state")))
 print(portable.read_boot_id())
 """

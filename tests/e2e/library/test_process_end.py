@@ -27,7 +27,7 @@ from pathlib import Path
 sys.path.append({str(ROOT)!r})
 from heroctl_core import Client, ControlPlane, SnapshotHooks, connect
 from heroctl_core.backup.storage.directory import DirectoryStorage
-from heroctl_core.base import process_end
+from heroctl_core.base.threads import process_end
 from heroctl_core.errors import PartialCopy, StorageUnavailable
 from heroctl_core.locks import stop_timeout
 from tests.harness.polling import wait
@@ -205,7 +205,7 @@ def test_failure_of_a_close_in_a_task_reaches_the_program() -> None:
 
 def test_server_logs_a_failed_upload() -> None:
     result = run("""
-        from heroctl_core.interpreter import dedicate_process
+        from heroctl_core.base.interpreter import dedicate_process
         dedicate_process()
         cp = write_without_destination()
         assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL

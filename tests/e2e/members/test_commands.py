@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.errors import NotApplied
 from tests.harness.cli.subprocesses import WAIT_S, heroctl

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import is_settled
+from heroctl_cli.local.cluster import is_settled
 from heroctl_core import (
     CallStamp,
     ConfigError,
@@ -146,7 +146,7 @@ def test_extension_call_on_a_new_disk_waits_for_the_join(
     a = members.start("a")
     wait(lambda: a.status().raft.members and b.settings.put("has-leader", True))
     # On a busy machine, the removal and the join take longer than a call usually waits.
-    monkeypatch.setattr("heroctl_core.catalogue.extensions.call_queue.WRITE_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("heroctl_core.services.extensions.call_queue.WRITE_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr("heroctl_core.raft.requests.reads.READ_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(a._catalogue.reader, "_deadline_s", DEADLINE_S)
     call = a.submit(a.extensions["revisions"].call_command(b""))

@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import ExitStack
 from pathlib import Path
 
-from heroctl_cli.cluster.local_cluster import is_settled
+from heroctl_cli.local.cluster import is_settled
 from heroctl_core import ControlPlane, generate_key_file
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.catalogue.records.declarations import MEMBERS
+from heroctl_core.services.backup_records.declarations import MEMBERS
 from tests.harness.polling import wait
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.cli.subprocesses import heroctl
 from tests.harness.forked import ForkedCluster

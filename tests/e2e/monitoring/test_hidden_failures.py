@@ -12,8 +12,8 @@ import pytest
 
 from heroctl_cli.console import web
 from heroctl_core import ControlPlane
-from heroctl_core.base.file_limit import AcceptFailures
-from heroctl_core.base.periodic import PeriodicRunner
+from heroctl_core.base.files.file_limit import AcceptFailures
+from heroctl_core.base.threads.periodic import PeriodicRunner
 from heroctl_core.errors import LogFault, NodeFault
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.server import status

@@ -10,8 +10,8 @@ import pytest
 
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Config, Node, Raft
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.raft.consensus import core_callbacks
 from tests.harness.polling import wait
 

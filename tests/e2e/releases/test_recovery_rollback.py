@@ -20,7 +20,8 @@ pytestmark = pytest.mark.process
 PROGRAM = """
 import sys
 from heroctl_core import ControlPlane
-from heroctl_core.node.restores import automatic_recovery, confirmation
+from heroctl_core.node.auto_recovery import runner as automatic_recovery
+from heroctl_core.node.restores import confirmation
 from heroctl_core.recovery.automatic import rules
 from tests.harness.polling import wait
 

@@ -13,12 +13,13 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import is_settled
+from heroctl_cli.local.cluster import is_settled
 from heroctl_core import Client, Invalid, NotApplied, generate_key_file
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.catalogue.audit import verify_chain
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline.save import save_offline
+from heroctl_core.node.offline.settings import LocalSettings
+from heroctl_core.services.audit import verify_chain
 from tests.harness.paths import ROOT
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.releases import unpack_release
@@ -67,8 +68,8 @@ class Members:
         self.processes[number].terminate()
         assert self.processes[number].wait(DEADLINE_S) == 0, self.read_logs()
         keys = [load_key_file(self.directory / "cluster.key")]
-        local = offline.LocalSettings(self.directory / str(number), keys)
-        saved = offline.save(local, self.directory / "stopped.tar.gz", overwrite=True)
+        local = LocalSettings(self.directory / str(number), keys)
+        saved = save_offline(local, self.directory / "stopped.tar.gz", overwrite=True)
         assert saved.unapplied is None and saved.snapshot.counts["ext-tenants"] == len(rows)
         self.start(number, source)
         self.wait_until_ready()

@@ -16,15 +16,15 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane
-from heroctl_core.base.closing_timer import ClosingTimer
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.catalogue.records.backup_records import Archive, CopyState, Verdict
-from heroctl_core.catalogue.records.declarations import STARTED_TEST
+from heroctl_core.base.threads.closing_timer import ClosingTimer
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.node import periodic_tasks
 from heroctl_core.node.backups import scratch_node
-from heroctl_core.recovery.selftest import restore_tests
+from heroctl_core.recovery.restore_tests import service
+from heroctl_core.services.backup_records.backup_records import Archive, CopyState, Verdict
+from heroctl_core.services.backup_records.declarations import STARTED_TEST
 from tests.harness.polling import DEADLINE_S, wait
 
 HELD_CHILD = (sys.executable, "-c", "import signal; signal.pause()")
@@ -57,7 +57,7 @@ def open_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], C
         is_stored = any(copy.state is CopyState.OK for copy in copies)
         return 1 if is_stored and not tests else None
 
-    monkeypatch.setattr(restore_tests, "find_due_test_ms", find_due)
+    monkeypatch.setattr(service, "find_due_test_ms", find_due)
     monkeypatch.setattr(periodic_tasks, "INTERVAL_S", 0.01)
     monkeypatch.setattr("heroctl_core.backup.runs.scheduler._INTERVAL_S", 0.05)
     monkeypatch.setattr("heroctl_core.node.restores.confirmation.CLAIM_WAIT_S", 0.1)

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalNode
+from heroctl_cli.local.cluster import LocalNode
 from heroctl_core import Client
 from heroctl_core.client.local_socket import get_login_name
 from heroctl_core.crypto.pki import CA_CERTIFICATE

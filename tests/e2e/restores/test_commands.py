@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
-from heroctl_core.base.files import has_systemd_unit
+from heroctl_cli.local.cluster import LocalCluster
+from heroctl_core.base.systemd import has_systemd_unit
 from heroctl_core.recovery.planning.preflight import STOP_INSTRUCTIONS
 from tests.harness.cli.subprocesses import WAIT_S, heroctl, make_environment
 from tests.harness.cli.terminal import run_on_terminal

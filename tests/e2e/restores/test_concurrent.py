@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from tests.harness.cli.subprocesses import WAIT_S, heroctl, make_environment
 from tests.harness.forked import ForkedCluster
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_cli.main import run
-from heroctl_core.catalogue.records.earlier_cluster import KEEP_NEW_CLUSTER, WARNING_PREFIX
 from heroctl_core.errors import Unreachable
+from heroctl_core.services.backup_records.earlier_cluster import KEEP_NEW_CLUSTER, WARNING_PREFIX
 from tests.harness.operators.empty_start import run_printed_restore
 from tests.harness.polling import wait
 

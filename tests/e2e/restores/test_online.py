@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core.backup.runs.save import write_view
 from heroctl_core.base.codec import pack, pack_canonical
 from heroctl_core.crypto.keys import load_key_file

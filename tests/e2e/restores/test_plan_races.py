@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from heroctl_core.client.wire import new_request_id
 from heroctl_core.crypto.keys import load_key_file
 from heroctl_core.errors import HeroctlError

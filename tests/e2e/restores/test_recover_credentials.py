@@ -9,13 +9,13 @@ import pytest
 import yaml
 
 from heroctl_core import ControlPlane
-from heroctl_core.base.files import write_atomic
-from heroctl_core.catalogue.records.backup_records import CopyState
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.config.load import load
 from heroctl_core.config.model import Storage
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.node.restores import confirmation
 from heroctl_core.recovery.shared_config import apply_stored_shared_config
+from heroctl_core.services.backup_records.backup_records import CopyState
 from tests.harness.cli.results import CheckedCli
 from tests.harness.polling import wait
 from tests.harness.servers.s3_server import s3_server

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Node
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.raft.datadir.checks import read_header
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state

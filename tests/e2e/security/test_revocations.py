@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local import resolve_local_machine
+from heroctl_cli.local.this_machine import resolve_local_machine
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane, Denied
 from heroctl_core.base.codec import unpack
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.state.secrets import read_data_key_id
 from tests.harness.polling import wait
 from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Backup, Config, Node, Raft
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NotApplied, OutcomeUnknown, Unreachable
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.recovery.planning.content import read_content
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.cli.subprocesses import heroctl

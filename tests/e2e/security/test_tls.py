@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core.crypto.pki import issue_certificate
 from heroctl_core.errors import HeroctlError
 from tests.harness.forked import ForkedCluster

@@ -14,7 +14,7 @@ from heroctl_core.backup.runs.upload import SnapshotUploader
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.schedule import Schedule
-from heroctl_core.catalogue.records.backup_records import Archive, Copy
+from heroctl_core.services.backup_records.backup_records import Archive, Copy
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.memory_node import CLUSTER, KEY, MemoryNode

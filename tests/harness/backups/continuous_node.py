@@ -11,10 +11,10 @@ from heroctl_core.backup.continuous.spool import Spool
 from heroctl_core.backup.health.lag import DestinationLag
 from heroctl_core.backup.inventory.segments import SegmentStore
 from heroctl_core.backup.naming.names import SegmentName, parse_archive_name, parse_segment_name
-from heroctl_core.catalogue.records.backup_records import CONTINUOUS_BACKUP
 from heroctl_core.recovery.planning.content import read_content
 from heroctl_core.recovery.source.chain import RecoveryTarget
 from heroctl_core.recovery.source.replay import rebuild_archive
+from heroctl_core.services.backup_records.backup_records import CONTINUOUS_BACKUP
 from heroctl_core.snapshot.archive import open_archive
 from heroctl_core.snapshot.change_segment import ChangeSegment, decode_segment
 from heroctl_core.state.events import TABLES_NOT_JOURNALED

@@ -14,11 +14,11 @@ from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.backup.repair.reading import ObjectReader
 from heroctl_core.backup.repair.service import SelfRepair
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
-from heroctl_core.catalogue.records.backup_records import SELF_REPAIR
-from heroctl_core.catalogue.records.backup_store import change_damage, read_damage
-from heroctl_core.catalogue.records.damage import DamageFinding
 from heroctl_core.config import model
 from heroctl_core.crypto.keys import BackupKey
+from heroctl_core.services.backup_records.backup_records import SELF_REPAIR
+from heroctl_core.services.backup_records.backup_store import change_damage, read_damage
+from heroctl_core.services.backup_records.damage import DamageFinding
 from tests.harness.backups.continuous_node import ContinuousNode, put
 from tests.harness.in_memory.memory_node import CLUSTER, KEY
 from tests.harness.injectors.damage import overwrite

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from heroctl_core.node.restores import offline
-from heroctl_core.node.restores.offline import LocalSettings
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 from heroctl_core.recovery.planning.plan import RestorePlan
 from heroctl_core.recovery.planning.plan_json import RestoreReport
@@ -26,12 +26,12 @@ def restore(
     archive: Path, local: LocalSettings, options: RestoreOptions = PLAIN, **more: object
 ) -> RestoreReport:
     more = {"probe": probe_no_peers, "clock": LATER, **more}
-    with offline.open_restore(archive, local, options, **more) as opened:  # type: ignore[arg-type]
+    with open_restore(archive, local, options, **more) as opened:  # type: ignore[arg-type]
         return opened.execute()
 
 
 def build_plan(archive: Path, local: LocalSettings, options: RestoreOptions = PLAIN) -> RestorePlan:
-    with offline.open_restore(archive, local, options, probe=probe_no_peers, clock=LATER) as opened:
+    with open_restore(archive, local, options, probe=probe_no_peers, clock=LATER) as opened:
         return opened.plan
 
 

@@ -13,7 +13,9 @@ from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.prune import Retention
-from heroctl_core.catalogue.records.backup_records import (
+from heroctl_core.config.retention_policy import RetentionPolicy
+from heroctl_core.raft.interface import Generation
+from heroctl_core.services.backup_records.backup_records import (
     Archive,
     Copy,
     CopyState,
@@ -21,9 +23,7 @@ from heroctl_core.catalogue.records.backup_records import (
     Run,
     RunState,
 )
-from heroctl_core.catalogue.records.declarations import HOLD, ORIGIN
-from heroctl_core.config.retention_policy import RetentionPolicy
-from heroctl_core.raft.interface import Generation
+from heroctl_core.services.backup_records.declarations import HOLD, ORIGIN
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from heroctl_core.values.timeline_ids import Lineage, format_timeline_id

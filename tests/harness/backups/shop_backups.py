@@ -13,12 +13,18 @@ from heroctl_core.backup.pruning.facts import RetentionSettings
 from heroctl_core.backup.pruning.prune import Retention
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState, Run, RunState
-from heroctl_core.catalogue.records.backup_store import Backups
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
+from heroctl_core.services.backup_records.backup_records import (
+    Archive,
+    Copy,
+    CopyState,
+    Run,
+    RunState,
+)
+from heroctl_core.services.backup_records.backup_store import Backups
+from heroctl_core.services.catalogue import Catalogue
 from heroctl_core.snapshot.archive import Outline
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from heroctl_core.snapshot.manifest import Manifest, ManifestHeader

@@ -12,13 +12,20 @@ from unittest.mock import patch
 import pytest
 
 from heroctl_core.base.codec import pack, pack_canonical, unpack
-from heroctl_core.catalogue.records.declarations import FORMER_SIZE, HOLD, MISSED_WRITES, ORIGIN
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.crypto.sealed import Keyring
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline import save
+from heroctl_core.node.offline.save import save_offline
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.raft.log.entry_log import RaftLog
+from heroctl_core.services.backup_records.declarations import (
+    FORMER_SIZE,
+    HOLD,
+    MISSED_WRITES,
+    ORIGIN,
+)
 from heroctl_core.state.acl_commands import DeleteToken, PutPolicy, PutToken
 from heroctl_core.state.backups import RESTORED
 from heroctl_core.state.commands import Command, DeleteJob, PutJob, PutKeyring, PutSecret
@@ -105,19 +112,19 @@ class StoppedNode:
         finally:
             folder.close()
 
-    def local(self) -> offline.LocalSettings:
-        return offline.LocalSettings(self.path, [KEY])
+    def local(self) -> LocalSettings:
+        return LocalSettings(self.path, [KEY])
 
     def save(self, target: Path) -> Path:
         """Save the state on disk as an archive."""
-        offline.save(self.local(), target, clock=self.clock)
+        save_offline(self.local(), target, clock=self.clock)
         return target
 
     def save_regular(self, target: Path) -> Path:
         """Save the state on disk as a node with a quorum would, so that it counts as a backup."""
-        build = offline._build_manifest_header
+        build = save._build_manifest_header
         with patch.object(
-            offline, "_build_manifest_header", lambda *given: replace(build(*given), stale=False)
+            save, "_build_manifest_header", lambda *given: replace(build(*given), stale=False)
         ):
             return self.save(target)
 

@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 
-from heroctl_cli.cluster.local_cluster import LocalNode
+from heroctl_cli.local.cluster import LocalNode
 
 
 def heroctl(node: LocalNode, *words: object) -> subprocess.CompletedProcess[str]:

@@ -13,7 +13,7 @@ from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from heroctl_cli.cluster.local_cluster import is_settled
+from heroctl_cli.local.cluster import is_settled
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Api, Backup, Config, Node, Raft
 from heroctl_core.crypto.keys import generate_key_file, load_key_file

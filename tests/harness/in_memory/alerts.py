@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 
 from heroctl_core.alerts.acknowledgements import Acknowledgements
 from heroctl_core.alerts.message import AlertMessage
-from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.errors import ChannelError
+from heroctl_core.services.catalogue import Catalogue
 
 from .replicator import InMemoryReplicator
 

@@ -14,7 +14,7 @@ from heroctl_core.backup.storage.base import (
     no_progress,
 )
 from heroctl_core.base.clock import Clock, SystemClock
-from heroctl_core.base.files import wrap_os_errors
+from heroctl_core.base.files.os_errors import wrap_os_errors
 from heroctl_core.errors import ObjectMissing, StorageError
 
 

@@ -9,10 +9,10 @@ from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.observer import Observer
 from heroctl_core.alerts.rules import evaluate_rules
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.config.model import Backup, Storage
 from heroctl_core.config.model import RestoreTest as Monthly
 from heroctl_core.crypto.sealed import Keyring
+from heroctl_core.services.catalogue import Catalogue
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.samples.alert_facts import NOW_MS

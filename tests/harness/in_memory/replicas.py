@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from heroctl_core import TypedExtension, TypedTable
-from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
+from heroctl_core.services.catalogue import Catalogue
 from tests.harness.in_memory.replicator import InMemoryReplicator
 
 Change = Callable[[Mapping[str, Any]], Any]

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from tests.harness.injectors.emulated_network import EmulatedNetwork, links_between
 from tests.harness.injectors.slow_disk import SlowDisks

@@ -9,7 +9,7 @@ import subprocess
 import sys
 from typing import Final
 
-from heroctl_cli.cluster.local_cluster import LocalNode, build_exit_with_parent_command
+from heroctl_cli.local.cluster import LocalNode, build_exit_with_parent_command
 from heroctl_core import ControlPlane, HeroctlError
 from tests.harness.injectors.emulated_cluster import EmulatedCluster
 from tests.harness.paths import ROOT

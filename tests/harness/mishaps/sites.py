@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from heroctl_cli.cluster.local_cluster import LocalNode
+from heroctl_cli.local.cluster import LocalNode
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.cli.results import CommandResult
 from tests.harness.console_browser import ConsoleBrowser

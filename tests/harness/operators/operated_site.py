@@ -17,7 +17,7 @@ import yaml
 
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.catalogue.records.backup_records import LOCAL_PREFIX
+from heroctl_core.services.backup_records.backup_records import LOCAL_PREFIX
 from tests.harness import fast_timers
 from tests.harness.forked import run_command, start_command
 from tests.harness.injectors.damage import overwrite

@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import Final
 
 from heroctl_core import Client
-from heroctl_core.base.files import PARTIAL_SUFFIX
+from heroctl_core.base.files.names import PARTIAL_SUFFIX
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.catalogue import rotation
 from heroctl_core.errors import Unreachable
 from heroctl_core.node import wiring
+from heroctl_core.services import rotation
 from tests.harness.cli.subprocesses import make_environment
 from tests.harness.forked import run_command, start_command
 from tests.harness.polling import DEADLINE_S, wait

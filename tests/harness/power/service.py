@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from heroctl_core import ControlPlane, SnapshotHooks
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from tests.harness.polling import DEADLINE_S
 from tests.harness.shop import Shop
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core.node.control_plane import ControlPlane
 
 
 def main(folder: str, start: int) -> None:

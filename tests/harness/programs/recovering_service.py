@@ -7,11 +7,12 @@ import sys
 from pathlib import Path
 
 from heroctl_core import ControlPlane
-from heroctl_core.node.restores import automatic_recovery, confirmation
+from heroctl_core.node.auto_recovery import runner
+from heroctl_core.node.restores import confirmation
 from heroctl_core.recovery.automatic import rules
 
 vars(rules).update(SILENCE_S=1.0)
-vars(automatic_recovery).update(_READ_INTERVAL_S=0.2)
+vars(runner).update(_READ_INTERVAL_S=0.2)
 vars(confirmation).update(CLAIM_WAIT_S=0.2)
 
 directory = Path(sys.argv[1])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.rules import evaluate_rules
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.coordination.tasks import Task
+from heroctl_core.services.coordination.tasks import Task
 from heroctl_core.values.tasks import TaskRun, TaskRunState
 
 NOW_MS = 1_790_000_000_000

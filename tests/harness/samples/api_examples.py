@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from heroctl_core import Client
-from heroctl_core.catalogue.records.backup_records import to_json
-from heroctl_core.catalogue.records.damage import DamageFinding
 from heroctl_core.errors import CommandRejected
 from heroctl_core.server.route import Route
+from heroctl_core.services.backup_records.backup_records import to_json
+from heroctl_core.services.backup_records.damage import DamageFinding
 
 NAME: Final = "web"  # of the seeded object of every kind
 HELD_LOCK: Final = "primary"  # The holder "h" has it through `locks.hold`.

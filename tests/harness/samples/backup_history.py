@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 from heroctl_core.backup.naming.names import build_archive_name
 from heroctl_core.base.clock import rfc3339
-from heroctl_core.catalogue.records.backup_records import (
+from heroctl_core.services.backup_records.backup_records import (
     Archive,
     Copy,
     CopyState,
@@ -21,7 +21,7 @@ from heroctl_core.catalogue.records.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.records.declarations import KEY_COPIES, RESTORE_TESTS
+from heroctl_core.services.backup_records.declarations import KEY_COPIES, RESTORE_TESTS
 
 from ..in_memory.memory_node import KEY, MemoryNode
 

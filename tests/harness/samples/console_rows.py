@@ -7,7 +7,7 @@ import os
 from heroctl_core.orchestration.report import MachineReport, ReplicaReport
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
-from heroctl_core.values.job_status import JobStatus
+from heroctl_core.values.jobs.status import JobStatus
 
 from ..in_memory.memory_node import MemoryNode, ServedNode
 

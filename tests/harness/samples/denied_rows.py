@@ -14,8 +14,8 @@ from heroctl_core.alerts.alerts import Alerts
 from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.tasks.scheduling import TaskHolder, build_plan
-from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, RUNNING_PREFIX
-from heroctl_core.values.job_status import JobStatus
+from heroctl_core.values.jobs.allocation import ALLOCATIONS_PREFIX, RUNNING_PREFIX
+from heroctl_core.values.jobs.status import JobStatus
 
 from ..in_memory.memory_node import CLUSTER, MemoryNode
 

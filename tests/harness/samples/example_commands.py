@@ -6,8 +6,8 @@ from functools import cache
 from typing import Any
 
 from heroctl_core.base.codec import pack, pack_canonical
-from heroctl_core.catalogue.records.backup_records import Run, to_json
 from heroctl_core.crypto.sealed import Keyring
+from heroctl_core.services.backup_records.backup_records import Run, to_json
 from heroctl_core.state import acl_commands as acl
 from heroctl_core.state import cluster_commands as cluster
 from heroctl_core.state import commands as c

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from heroctl_core import ControlPlane
 from heroctl_core.orchestration.report import Endpoint, MachineReport, ReplicaReport
-from heroctl_core.values.allocation import ALLOCATIONS_PREFIX, Allocation, JobVersion
-from heroctl_core.values.job_spec import parse_job_spec
+from heroctl_core.values.jobs.allocation import ALLOCATIONS_PREFIX, Allocation, JobVersion
+from heroctl_core.values.jobs.spec import parse_job_spec
 
 JOB_PORT = 8080
 VERSION = JobVersion(parse_job_spec("job", {"image": "web"}), {})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from heroctl_core.catalogue.writes import new_request_id, unwrap_outcome
+from heroctl_core.services.writes import new_request_id, unwrap_outcome
 from heroctl_core.state.commands import Command
 from heroctl_core.state.envelope import Envelope, encode
 from tests.harness.in_memory.replicator import InMemoryReplicator

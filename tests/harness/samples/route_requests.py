@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from heroctl_core.catalogue.access_control.authorization import Rule
+from heroctl_core.services.access_control.authorization import Rule
 from tests.harness.samples.documents import WEB
 
 EVERYTHING = Rule("*", "*", ("*",))

@@ -26,9 +26,9 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from heroctl_core.catalogue.records.declarations import ORIGIN
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.recovery.planning.revisions import choose_unused_revision
+from heroctl_core.services.backup_records.declarations import ORIGIN
 
 from ..in_memory.bucket import Bucket
 from .backup_writer import (

@@ -22,13 +22,13 @@ from heroctl_core.backup.naming.names import build_archive_name, build_segment_n
 from heroctl_core.backup.naming.timelines import read_replaced_timelines
 from heroctl_core.backup.runs.save import write_view
 from heroctl_core.base.clock import SystemClock
-from heroctl_core.catalogue.records.backup_records import Run
-from heroctl_core.catalogue.records.declarations import REPLACES
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import PermissionMissing
 from heroctl_core.raft.health.clocks import EntryClock
 from heroctl_core.recovery.planning.revisions import ORIGIN_MS, choose_unused_revision
+from heroctl_core.services.backup_records.backup_records import Run
+from heroctl_core.services.backup_records.declarations import REPLACES
 from heroctl_core.snapshot.change_segment import ChangeSegment, SegmentHeader, encode_segment
 from heroctl_core.snapshot.manifest import ManifestHeader
 from heroctl_core.state.commands import PutNode

@@ -20,16 +20,16 @@ from typing import Any, Final, TypeVar
 
 from heroctl_core import CallStamp, Extension, NotApplied, Refusal, Reply, TableView
 from heroctl_core.base.codec import unpack
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
-from heroctl_core.catalogue.extensions.call_queue import CallQueue
-from heroctl_core.catalogue.payloads import build_transaction
-from heroctl_core.catalogue.reads import StateReader
-from heroctl_core.catalogue.resources.settings import Settings
-from heroctl_core.catalogue.writes import CommandWriter
 from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.health.status import StatusSample
 from heroctl_core.raft.interface import RaftStatus
 from heroctl_core.raft.requests.calls import make_failed_future
+from heroctl_core.services.access_control.authorization import OPERATOR
+from heroctl_core.services.extensions.call_queue import CallQueue
+from heroctl_core.services.payloads import build_transaction
+from heroctl_core.services.reads import StateReader
+from heroctl_core.services.resources.settings import Settings
+from heroctl_core.services.writes import CommandWriter
 from heroctl_core.state.commands import (
     CallExtension,
     Command,

@@ -9,16 +9,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from unittest.mock import patch
 
-from heroctl_core.catalogue import catalogue
-from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.extensions.call_queue import CallQueue
-from heroctl_core.catalogue.reads import StateReader
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.raft.consensus.elections import Timing
 from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.generations.neighbours import RaftSettings
 from heroctl_core.raft.health.status import StatusSample, sample_status
 from heroctl_core.raft.interface import AdminOperation, RaftStatus, Renewal, Replicator, Waiter
+from heroctl_core.services import catalogue
+from heroctl_core.services.catalogue import Catalogue
+from heroctl_core.services.extensions.call_queue import CallQueue
+from heroctl_core.services.reads import StateReader
 from heroctl_core.state.extensions import CallStamp, Extension
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.outcome import Outcome

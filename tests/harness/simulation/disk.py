@@ -14,12 +14,12 @@ from typing import Final, Protocol
 
 from heroctl_core.errors import LogFault, LogFull
 from heroctl_core.limits import DUMP_CHUNK_BYTES
-from heroctl_core.raft.dumps.install import InstallableDump, LoadFailed
 from heroctl_core.raft.log.entries import Entry
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.log.records import DumpRef
 from heroctl_core.raft.log.replay import LogState
 from heroctl_core.raft.members.membership import Configuration
+from heroctl_core.raft.snapshots.install import InstallableDump, LoadFailed
 from heroctl_core.state.machine import DumpState, StateMachine
 
 from ..in_memory.memory_log import MemoryLog

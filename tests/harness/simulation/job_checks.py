@@ -20,8 +20,8 @@ from typing import Any
 
 from heroctl_core.orchestration.drivers.interface import InstanceConfig
 from heroctl_core.orchestration.report import MachineReport
-from heroctl_core.values.job_status import JobStatus, derive_status
-from heroctl_core.values.proxy_record import PROXIES_PREFIX, ProxyRecord
+from heroctl_core.values.jobs.proxy_record import PROXIES_PREFIX, ProxyRecord
+from heroctl_core.values.jobs.status import JobStatus, derive_status
 
 from .invariants import Violation
 from .job_hosts import JobHost, JobProxy

@@ -24,7 +24,7 @@ from heroctl_core.orchestration.agent.loops import AgentLoops
 from heroctl_core.orchestration.drivers.interface import Instance, InstanceConfig
 from heroctl_core.orchestration.ingress import writer as ingress_writer
 from heroctl_core.orchestration.ingress.formats import Listeners, Site
-from heroctl_core.values.allocation import JobVersion
+from heroctl_core.values.jobs.allocation import JobVersion
 
 from .job_store import EventLoop, JobStore, StoreClient, StoreLink
 

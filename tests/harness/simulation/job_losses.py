@@ -16,8 +16,8 @@ from typing import Any, cast
 
 from heroctl_core.alerts import job_rules
 from heroctl_core.alerts.rules import RULES
-from heroctl_core.values.allocation import ALLOCATIONS_PREFIX
-from heroctl_core.values.proxy_record import PROXIES_PREFIX
+from heroctl_core.values.jobs.allocation import ALLOCATIONS_PREFIX
+from heroctl_core.values.jobs.proxy_record import PROXIES_PREFIX
 
 from .invariants import Violation
 from .job_hosts import JobHost, JobProxy, simulate_system_calls

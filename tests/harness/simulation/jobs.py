@@ -13,7 +13,7 @@ from itertools import count
 from typing import Any, cast
 
 from heroctl_core.orchestration.scheduler.reconciler import JobReconciler
-from heroctl_core.values.allocation import DRAINS_PREFIX
+from heroctl_core.values.jobs.allocation import DRAINS_PREFIX
 from heroctl_core.values.rows import IngressRoute, Job, Node, Secret, Setting
 
 from .invariants import Violation

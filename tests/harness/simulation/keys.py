@@ -12,8 +12,6 @@ from pathlib import Path
 from typing import Final
 
 from heroctl_core.base.codec import pack_canonical, unpack
-from heroctl_core.catalogue.records.backup_records import to_json
-from heroctl_core.catalogue.records.declarations import KEY_STATE
 from heroctl_core.crypto.key_state import KeyStage
 from heroctl_core.crypto.keys import BackupKey, combine_keys, list_key_ids
 from heroctl_core.errors import NodeFault
@@ -21,11 +19,13 @@ from heroctl_core.node.keys.cache import load_key_state, read_key_cache
 from heroctl_core.node.keys.change import find_unready_members
 from heroctl_core.node.keys.follower import KeyFollower
 from heroctl_core.node.keys.loading import NodeKeys, derive_proof_key
-from heroctl_core.node.restores.offline import read_cluster_id
+from heroctl_core.node.offline.state import read_cluster_id
 from heroctl_core.raft.health.status import StatusSample, compute_staleness_s
 from heroctl_core.raft.interface import RaftStatus
 from heroctl_core.raft.network.credentials import PeerCredentials
 from heroctl_core.raft.network.handshake import Hello, Relation, classify_peer, may_adopt_key
+from heroctl_core.services.backup_records.backup_records import to_json
+from heroctl_core.services.backup_records.declarations import KEY_STATE
 from heroctl_core.state.cluster_commands import PutBackupRecord
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine

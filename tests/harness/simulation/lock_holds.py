@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]
 
-from heroctl_core.catalogue.coordination.locks import Locks
-from heroctl_core.catalogue.reads import StateReader
-from heroctl_core.catalogue.writes import unwrap_outcome
 from heroctl_core.errors import LockHeld, NodeFault, NotApplied, OutcomeUnknown
 from heroctl_core.locks.lock import USABLE_TTL_FRACTION
 from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.interface import WRITE_TIMEOUT_S
+from heroctl_core.services.coordination.locks import Locks
+from heroctl_core.services.reads import StateReader
+from heroctl_core.services.writes import unwrap_outcome
 from heroctl_core.state.commands import Command
 from heroctl_core.state.lock_commands import HoldLock
 from heroctl_core.state.machine import StateMachine

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from heroctl_core.catalogue.catalogue import Catalogue
+from heroctl_core.services.catalogue import Catalogue
 from heroctl_core.state.names import TASK_LOCK_PREFIX
 from heroctl_core.tasks.scheduling import TaskHolder, build_plan
 

@@ -19,12 +19,12 @@ from unittest.mock import patch
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.naming.names import parse_archive_name, parse_segment_name
 from heroctl_core.backup.storage.base import BackupStorage
-from heroctl_core.catalogue.records.failed_checks import find_failed_checks
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageError, StorageUnavailable
 from heroctl_core.raft.interface import Generation
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
+from heroctl_core.services.backup_records.failed_checks import find_failed_checks
 
 from ..clock import ManualClock
 from ..in_memory.memory_node import KEY

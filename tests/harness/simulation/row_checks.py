@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from heroctl_core.kinds import KINDS
+from heroctl_core.base.kinds import KINDS
 from heroctl_core.state.audit import describe_action
 from heroctl_core.state.machine import StateMachine
 

@@ -35,8 +35,8 @@ from heroctl_cli.setup import node_options
 from heroctl_core import ControlPlane
 from heroctl_core.backup.storage import factory, watchdog
 from heroctl_core.backup.storage.base import BackupStorage
-from heroctl_core.base import companions
-from heroctl_core.base.process_end import AutoCloser
+from heroctl_core.base.threads import companions
+from heroctl_core.base.threads.process_end import AutoCloser
 from heroctl_core.config.load import load_with_origins
 from heroctl_core.config.model import Storage
 from heroctl_core.errors import PartialCopy, StorageUnavailable

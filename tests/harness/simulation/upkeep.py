@@ -23,13 +23,13 @@ from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.backup.storage.write_only import WRITE_PROBE
-from heroctl_core.catalogue.records.backup_records import SELF_REPAIR
-from heroctl_core.catalogue.records.backup_store import change_damage, list_damage
 from heroctl_core.config.model import Backup, Continuous, Storage
 from heroctl_core.errors import HeroctlError, StorageDenied
 from heroctl_core.raft.interface import Generation
 from heroctl_core.recovery.source.repository import BackupRepository
 from heroctl_core.recovery.source.request import RecoveryRequest
+from heroctl_core.services.backup_records.backup_records import SELF_REPAIR
+from heroctl_core.services.backup_records.backup_store import change_damage, list_damage
 from heroctl_core.state.backups import PAUSED
 
 from ..clock import ManualClock

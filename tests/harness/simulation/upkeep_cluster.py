@@ -31,14 +31,14 @@ from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.base.clock import DAY_MS
 from heroctl_core.base.schedule import Schedule
-from heroctl_core.catalogue.catalogue import Catalogue
-from heroctl_core.catalogue.rotation import KeyringSource
 from heroctl_core.config.model import Backup, Cluster, Config, Node
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import HeroctlError
 from heroctl_core.raft.interface import Generation
 from heroctl_core.recovery.source.downloads import Reporter
 from heroctl_core.recovery.source.verification import verify_destinations
+from heroctl_core.services.catalogue import Catalogue
+from heroctl_core.services.rotation import KeyringSource
 
 from ..clock import ManualClock
 from ..in_memory.memory_node import KEY

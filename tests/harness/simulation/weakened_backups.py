@@ -27,7 +27,7 @@ from heroctl_core.backup.runs import scheduler
 from heroctl_core.backup.storage import s3_errors, watchdog
 from heroctl_core.backup.storage.watchdog import Watchdog
 from heroctl_core.errors import StorageDenied
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline import save as offline_save
 from heroctl_core.node.restores.confirmation import Confirmer
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import StoredState, read_stored_state
@@ -158,7 +158,7 @@ OPERATIONS_WITHOUT: Final[dict[str, tuple[object, str, Callable[..., object]]]] 
     "backup-override": (confirmation_rules, "find_overridable_claims", _return([])),
     "backup-overridden": (Confirmer, "_may_be_overridden", _return(False)),
     # A restore loses no write and revives no token. Each of these restores a rule of 0.12.0.
-    "restore-whole-log": (offline, "read_whole_log", _read_committed_state),
+    "restore-whole-log": (offline_save, "read_whole_log", _read_committed_state),
     "restore-survivor": (plan, "refuse_outdated_survivor", _return(())),
     "restore-unreachable": (shortfalls, "is_unreadable_by_design", _return(True)),
     "restore-stored-end": (RecoveryRun, "_check_stored_changes_reach_target_time", _return([])),

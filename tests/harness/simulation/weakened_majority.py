@@ -6,7 +6,6 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 from unittest.mock import patch
 
-from heroctl_core.catalogue import reads
 from heroctl_core.raft.consensus import node as node_module
 from heroctl_core.raft.consensus.node import RaftNode
 from heroctl_core.raft.datadir.header import Header
@@ -15,6 +14,7 @@ from heroctl_core.raft.members import compatibility, roster
 from heroctl_core.raft.network.channel import PeerChannel
 from heroctl_core.raft.network.handshake import Relation
 from heroctl_core.raft.network.silence import SilenceDetector
+from heroctl_core.services import reads
 from heroctl_core.state.compatibility import OLDEST_SCHEMA
 
 _get_peer_addresses: Final = PeerTracker.get_peer_addresses

@@ -24,12 +24,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from heroctl_cli.cluster.local_agents import LocalAgent
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.agents import LocalAgent
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration.report import MachineReport
-from heroctl_core.values.job_status import JobStatus, derive_status
+from heroctl_core.values.jobs.status import JobStatus, derive_status
 from tests.harness.forked import ForkedCluster
 from tests.harness.machines.containers import Containers, containers
 from tests.harness.polling import wait

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from heroctl_core.base.local_ports import find_free_ports
 
 AS_PROD = ("--yes", "--confirm-cluster", "prod")

@@ -18,7 +18,7 @@ from typing import Any
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration import enroll_machine
-from heroctl_core.values.job_status import JobStatus, derive_status
+from heroctl_core.values.jobs.status import JobStatus, derive_status
 from tests.harness.forked import ForkedCluster
 from tests.harness.machines.containers import containers
 from tests.harness.paths import ROOT

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import yaml
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, build_exit_with_parent_command
+from heroctl_cli.local.cluster import LocalCluster, build_exit_with_parent_command
 from heroctl_core import HeldLock
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.forked import ForkedCluster

@@ -10,7 +10,8 @@ from heroctl_core.base.clock import SystemClock
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Api, Config, Node, Raft
 from heroctl_core.crypto.keys import load_key_file
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.node.restores.probing import probe_peers
 from heroctl_core.raft.interface import RaftStatus
 from heroctl_core.recovery.facts import RestoreOptions
@@ -35,7 +36,7 @@ class RestorableNodes(ThreeNodes):
         """Restore offline, without a confirmation prompt."""
         config = config or self.config(name)
         keys = [load_key_file(self.key_file)]
-        local = offline.LocalSettings(
+        local = LocalSettings(
             config.node.data_dir,
             keys,
             node_name=name,
@@ -46,7 +47,7 @@ class RestorableNodes(ThreeNodes):
         probe = partial(
             probe_peers, cluster_name="test", keys=keys, config=config, clock=SystemClock()
         )
-        with offline.open_restore(archive, local, RestoreOptions(), probe=probe) as opened:
+        with open_restore(archive, local, RestoreOptions(), probe=probe) as opened:
             opened.execute()
 
     def raft(self, name: str) -> RaftStatus:

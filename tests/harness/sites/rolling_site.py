@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from heroctl_cli.cluster.local_cluster import LocalNode, build_exit_with_parent_command
+from heroctl_cli.local.cluster import LocalNode, build_exit_with_parent_command
 from heroctl_core import Client, __version__
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from tests.harness.injectors.emulated_network import EmulatedNetwork

@@ -15,9 +15,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from heroctl_cli.cluster.local_agents import LocalAgent
+from heroctl_cli.local.agents import LocalAgent
 from heroctl_core import Client
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.forked import ForkedCluster, run_command
 from tests.harness.operators.hints import PrintedCommand, parse_steps

@@ -8,12 +8,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from heroctl_cli.cluster.local_cluster import is_settled
+from heroctl_cli.local.cluster import is_settled
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Api, Backup, Cluster, Config, Node, Raft
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import NotApplied
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.state.extensions import Extension
 from tests.harness.polling import wait
 

@@ -12,8 +12,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from heroctl_cli.cluster.local_agents import LocalAgent
-from heroctl_cli.cluster.local_cluster import LocalCluster, build_exit_with_parent_command
+from heroctl_cli.local.agents import LocalAgent
+from heroctl_cli.local.cluster import LocalCluster, build_exit_with_parent_command
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.pki import CA_CERTIFICATE

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from heroctl_core.base.periodic import INTERVAL_S
+from heroctl_core.base.threads.periodic import INTERVAL_S
 from heroctl_core.raft.generations.lock_pause import LOCK_PAUSE_S
 
 from . import checks, events

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from heroctl_cli.cluster.local_cluster import LocalNode, is_settled
+from heroctl_cli.local.cluster import LocalNode, is_settled
 from heroctl_core.errors import HeroctlError
 from heroctl_core.responses.cluster import StatusJson
 from tests.harness.polling import DEADLINE_S, wait

@@ -18,7 +18,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, Protocol
 
-from heroctl_cli.cluster.local_cluster import LocalNode, build_exit_with_parent_command
+from heroctl_cli.local.cluster import LocalNode, build_exit_with_parent_command
 from heroctl_core import Client
 from heroctl_core.crypto.pki import CA_CERTIFICATE, create_ca, issue_certificate
 from heroctl_core.errors import HeroctlError, NodeFault

@@ -20,7 +20,7 @@ import time
 import traceback
 from typing import Final
 
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.raft.consensus import compaction
 from heroctl_core.raft.consensus.node import RaftNode
 

@@ -27,7 +27,7 @@ from typing import Any, Final
 
 import yaml
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core.base.codec import unpack
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state

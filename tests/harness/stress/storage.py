@@ -24,9 +24,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from heroctl_core.base import files
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core.base.files import atomic
 from heroctl_core.errors import HeroctlError
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.datadir.stored_state import read_stored_state
@@ -131,14 +131,14 @@ def fail_system_calls(
     """Make system call number `at` fail within the block. With None, only count calls."""
     calls = FailingCalls(at, error, stays=stays)
     originals = {name: getattr(os, name) for name in _CALLS}
-    unsynced_bytes = files.UNSYNCED_BYTES_MAX
-    files.UNSYNCED_BYTES_MAX = _UNSYNCED_BYTES  # type: ignore[misc]
+    unsynced_bytes = atomic.UNSYNCED_BYTES_MAX
+    atomic.UNSYNCED_BYTES_MAX = _UNSYNCED_BYTES  # type: ignore[misc]
     for name, original in originals.items():
         setattr(os, name, calls.wrap(original))
     try:
         yield calls
     finally:
-        files.UNSYNCED_BYTES_MAX = unsynced_bytes  # type: ignore[misc]
+        atomic.UNSYNCED_BYTES_MAX = unsynced_bytes  # type: ignore[misc]
         for name, original in originals.items():
             setattr(os, name, original)
 

@@ -13,7 +13,7 @@ import sys
 import threading
 from typing import Final
 
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.raft.consensus import compaction
 
 SLOTS: Final = 50

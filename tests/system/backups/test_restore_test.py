@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core.crypto.pki import CA_CERTIFICATE
 from tests.harness.machines.namespaces import PORT, Namespaces
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_cli.console import web
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_cli.main import run
 from heroctl_core import Client
 from tests.harness.browser import find_accessibility_problems, launch_chromium, open_page

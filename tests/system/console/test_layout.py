@@ -11,12 +11,12 @@ from typing import Final
 import pytest
 from playwright.sync_api import Page
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
 from heroctl_cli.console import formatting, rollouts, web
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_cli.main import run
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.catalogue.records.backup_records import CopyState
+from heroctl_core.services.backup_records.backup_records import CopyState
 from tests.harness.browser import find_overflows, launch_chromium, open_page
 from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.paths import ROOT

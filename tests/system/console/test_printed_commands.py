@@ -16,11 +16,10 @@ from playwright.sync_api import Browser, Page, expect
 
 from heroctl_cli.backups.states import ignore_foreign_node
 from heroctl_cli.cluster import connection
-from heroctl_cli.cluster.local import resolve_local_machine
+from heroctl_cli.local.this_machine import resolve_local_machine
 from heroctl_cli.main import heroctl, run
 from heroctl_core import ControlPlane
 from heroctl_core.errors import Unreachable
-from heroctl_core.node.restores import offline
 from tests.harness.browser import find_accessibility_problems, open_page
 from tests.harness.cli.subprocesses import make_environment
 from tests.harness.console_pages import log_in, run_console, visit
@@ -182,7 +181,7 @@ def test_only_an_id_confirms_the_local_backups(
     is_local: bool,
 ) -> None:
     monkeypatch.setenv("HEROCTL_TOKEN_FILE", str(site.token_file))
-    monkeypatch.setattr(offline, "read_cluster_id", lambda _: local_id)
+    monkeypatch.setattr("heroctl_core.node.offline.state.read_cluster_id", lambda _: local_id)
     machine = resolve_local_machine(None, config_file=other.node.file)
     assert machine.config is not None
     config = replace(machine.config, cluster=replace(machine.config.cluster, name="shop"))

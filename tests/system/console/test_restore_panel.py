@@ -20,10 +20,10 @@ from heroctl_cli.console import attempts, previews, web
 from heroctl_cli.main import run
 from heroctl_core import Client, ControlPlane, SnapshotHooks
 from heroctl_core.base.clock import SystemClock, rfc3339
-from heroctl_core.catalogue.records.backup_records import CopyState, RestoreTest, Verdict
-from heroctl_core.catalogue.records.declarations import RESTORE_TESTS
 from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.errors import RecoveryError, StorageError
+from heroctl_core.services.backup_records.backup_records import CopyState, RestoreTest, Verdict
+from heroctl_core.services.backup_records.declarations import RESTORE_TESTS
 from tests.harness.browser import find_accessibility_problems, open_page
 from tests.harness.console_pages import log_in, visit
 from tests.harness.in_memory.memory_node import ServedNode, serve

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core.base.clock import rfc3339
 from tests.harness.injectors.skewed_clock import SkewedClocks
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import Client
 from tests.harness.cli.node_commands import heroctl
 from tests.harness.injectors.skewed_clock import SkewedClocks

@@ -17,8 +17,8 @@ import pytest
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.runs.run import rewrap_object
 from heroctl_core.backup.storage.directory import DirectoryStorage
-from heroctl_core.base.files import lock_dir, write_atomic
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core.base.files.atomic import write_atomic
+from heroctl_core.base.files.directory_locks import lock_dir
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.errors import (
     FileFault,
@@ -30,12 +30,14 @@ from heroctl_core.errors import (
     StorageDenied,
     StorageUnavailable,
 )
-from heroctl_core.node.restores import offline
-from heroctl_core.node.restores.offline import PreparedRestore
+from heroctl_core.node.control_plane import ControlPlane
+from heroctl_core.node.offline.restore import open_restore, open_undo
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.raft.interface import Mode
 from heroctl_core.raft.log.entry_log import RaftLog
+from heroctl_core.recovery.applying.execution import PreparedRestore
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive, outline, rewrap
 from tests.harness.polling import wait
@@ -178,13 +180,13 @@ class Stopped:
     keys: list[BackupKey]
 
     def restore(self) -> None:
-        self._execute(partial(offline.open_restore, self.archive))
+        self._execute(partial(open_restore, self.archive))
 
     def undo(self) -> None:
-        self._execute(offline.open_undo)
+        self._execute(open_undo)
 
     def _execute(self, opened: Callable[..., AbstractContextManager[PreparedRestore]]) -> None:
-        local = offline.LocalSettings(self.data_dir, self.keys[:1])
+        local = LocalSettings(self.data_dir, self.keys[:1])
         with opened(local, RestoreOptions(), probe=lambda _: []) as restore:
             restore.execute()
 

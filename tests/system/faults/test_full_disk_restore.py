@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from tests.harness.cli.node_commands import heroctl
 from tests.harness.injectors.small_disk import SmallDisk
 

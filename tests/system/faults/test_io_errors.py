@@ -18,7 +18,7 @@ EIO = 5
 PROGRAM = """
 import sys
 from heroctl_core.errors import FileFault, LogFault
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.raft.log.entry_log import RaftLog
 
 log = RaftLog.create(sys.argv[1])

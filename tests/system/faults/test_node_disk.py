@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.base import codec
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.errors import HeroctlError, OutcomeUnknown, ReadOnly
+from heroctl_core.node.control_plane import ControlPlane
 from heroctl_core.raft.interface import Mode
 from heroctl_core.state.commands import PutJob
 

@@ -18,7 +18,7 @@ from heroctl_cli.cluster.job_output import OutputReader, fetch_failure_output
 from heroctl_core import Client, Denied
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration.drivers.interface import LOG_LIMIT_BYTES
-from heroctl_core.values.allocation import RUNNING_PREFIX
+from heroctl_core.values.jobs.allocation import RUNNING_PREFIX
 from tests.harness.forked import run_command
 from tests.harness.polling import wait
 from tests.harness.servers.proxies import wait_for_nginx_reload

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import HeroctlError
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration.ingress.formats import Listeners, Site
 from heroctl_core.orchestration.ingress.probe import accepts_connection, can_bind

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_agents import LocalAgent
+from heroctl_cli.local.agents import LocalAgent
 from heroctl_core import Client
 from heroctl_core.base.local_ports import find_free_ports
-from heroctl_core.values.job_status import JobStatus, derive_status
+from heroctl_core.values.jobs.status import JobStatus, derive_status
 from tests.harness.forked import ForkedCluster
 from tests.harness.polling import wait
 from tests.harness.servers.proxies import PROGRAMS, WRITER_RULES, RealProxy

@@ -16,8 +16,8 @@ import pytest
 from heroctl_core.orchestration.drivers.containers import ContainerDriver
 from heroctl_core.orchestration.drivers.engine import ContainerEngine
 from heroctl_core.orchestration.drivers.interface import DriverError, InstanceConfig
-from heroctl_core.values.allocation import JobVersion
-from heroctl_core.values.job_spec import parse_job_spec
+from heroctl_core.values.jobs.allocation import JobVersion
+from heroctl_core.values.jobs.spec import parse_job_spec
 from tests.harness.sites.engine_site import run_engine
 
 pytestmark = pytest.mark.system

@@ -15,14 +15,14 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.main import run
-from heroctl_core.catalogue.records.backup_records import (
+from heroctl_core.server.metrics import collect_backup_metrics
+from heroctl_core.services.backup_records.backup_records import (
     Archive,
     Copy,
     CopyState,
     filter_copies,
     list_active_locations,
 )
-from heroctl_core.server.metrics import collect_backup_metrics
 from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.sites.empty_site import EmptySite, Machine, find_loopback_addresses

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
-from heroctl_core.base.files import lock_dir
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
+from heroctl_core.base.files.directory_locks import lock_dir
 from tests.harness.cli.node_commands import heroctl
 from tests.harness.machines.namespaces import Namespaces, run
 from tests.harness.polling import DEADLINE_S, wait
@@ -21,7 +21,7 @@ LATE_IP = "10.93.0.77"
 WAITING = "waiting until this machine has the address"
 WITHOUT_WAITING_TIME = """
 import sys
-from heroctl_cli.cluster import local_addresses
+from heroctl_cli.local import addresses as local_addresses
 from heroctl_cli.main import run
 
 local_addresses.WAIT_S = 0

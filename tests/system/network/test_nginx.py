@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster
+from heroctl_cli.local.cluster import LocalCluster
 from heroctl_core import AsyncClient, Client, CommandRejected, Invalid, OutcomeUnknown, Unreachable
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.crypto.pki import create_ca, issue_certificate

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_cli.cluster.local_cluster import LocalCluster, LocalNode
+from heroctl_cli.local.cluster import LocalCluster, LocalNode
 from heroctl_cli.main import run
 from heroctl_core import Client
 from heroctl_core.crypto.keys import generate_key_file

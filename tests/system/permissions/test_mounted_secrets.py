@@ -11,7 +11,7 @@ import pytest
 READ = """
 import sys
 from heroctl_core.errors import FileFault
-from heroctl_core.base.secret_files import is_secret_file_exposed, read_secret
+from heroctl_core.base.files.secret_files import is_secret_file_exposed, read_secret
 try:
     print(read_secret(sys.argv[1]), is_secret_file_exposed(sys.argv[1]))
 except FileFault as fault:

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from heroctl_core import ControlPlane, generate_key_file
-from heroctl_core.base.files import write_atomic
-from heroctl_core.base.ownership import chown_to_match_owner, ensure_subdirectory
+from heroctl_core.base.files.atomic import write_atomic
+from heroctl_core.base.files.ownership import chown_to_match_owner, ensure_subdirectory
 from tests.harness.power.machine import SERVICE_USER, create_machine
 
 # The program first imports what it needs, because Python or the checkout may be private to root.

@@ -11,7 +11,8 @@ from heroctl_core.alerts.backup_rules import LAG_LIMIT_S
 from heroctl_core.alerts.facts import HOUR_MS, BackupFacts, RestoreTestFacts
 from heroctl_core.alerts.rules import RULES, evaluate_rules
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import (
+from heroctl_core.limits import BACKUP_RECORDS
+from heroctl_core.services.backup_records.backup_records import (
     Archive,
     Copy,
     CopyState,
@@ -20,10 +21,9 @@ from heroctl_core.catalogue.records.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.records.collisions import Collision
-from heroctl_core.catalogue.records.damage import DamageFinding
-from heroctl_core.catalogue.records.record_types import MissedWrites
-from heroctl_core.limits import BACKUP_RECORDS
+from heroctl_core.services.backup_records.collisions import Collision
+from heroctl_core.services.backup_records.damage import DamageFinding
+from heroctl_core.services.backup_records.record_types import MissedWrites
 from heroctl_core.values.alerts import AlertProblem, Severity
 from tests.harness.paths import ROOT
 from tests.harness.samples.alert_facts import CALM, NOW_MS, list_problems

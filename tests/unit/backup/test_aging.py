@@ -12,8 +12,8 @@ from heroctl_core import limits
 from heroctl_core.backup.inventory import destination_contents
 from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import CopyState
-from heroctl_core.catalogue.records.backup_store import change_damage
+from heroctl_core.services.backup_records.backup_records import CopyState
+from heroctl_core.services.backup_records.backup_store import change_damage
 from tests.harness.backups.repairing_node import DAY_S, HOUR_S, RepairingNode, flip_byte
 from tests.harness.backups.shop_backups import NOW_MS, Shop, names_at, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage

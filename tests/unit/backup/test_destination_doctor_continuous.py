@@ -13,7 +13,7 @@ from heroctl_core.backup.destination_doctor import (
 from heroctl_core.base.clock import SystemClock
 from heroctl_core.config.model import Backup, Config, Continuous, Node, Storage
 from heroctl_core.errors import StorageDenied
-from heroctl_core.node.backups.doctor import examine_backup_setup
+from heroctl_core.node.doctor.service import examine_backup_setup
 from tests.harness.in_memory.bucket import VersionedStorage
 from tests.harness.in_memory.memory_storage import MemoryStorage
 

@@ -12,7 +12,7 @@ ALLOWED = {
     # The modules for old stored forms.
     "heroctl_core/backup/naming/old_buckets.py",
     "heroctl_core/raft/datadir/old_files.py",
-    "heroctl_core/recorded_phrases.py",
+    "heroctl_core/base/recorded_phrases.py",
     "heroctl_core/state/old_logs.py",
 }
 # This matches no part of an IP address, and not the versions of pysyncobj and the metrics format.

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from heroctl_cli.delivery.templates import ValueTemplate
 from heroctl_cli.importing.env_file import iter_raw_assignments
 from heroctl_cli.setup.destination import BucketOptions, build_destination
 from heroctl_cli.setup.keys import read_kit
-from heroctl_cli.values.templates import ValueTemplate
-from heroctl_core.base.secret_files import read_secret
+from heroctl_core.base.files.secret_files import read_secret
 from heroctl_core.client.discovery import load_contexts
 from heroctl_core.config.documents import parse_values, read_text_file
 from heroctl_core.config.load import load

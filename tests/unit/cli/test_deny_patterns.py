@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import Invalid
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
+from heroctl_core.services.access_control.authorization import OPERATOR
 from heroctl_core.state.acl_commands import PutPolicy
 from heroctl_core.values.deny_patterns import find_pattern_mistake, list_pattern_warnings
 from tests.harness.cli.hints import run_hinted_commands

@@ -16,7 +16,7 @@ import pytest
 
 from heroctl_cli import main
 from heroctl_core import errors
-from heroctl_core.base.files import lock_dir
+from heroctl_core.base.files.directory_locks import lock_dir
 from heroctl_core.base.formatting import format_size
 from heroctl_core.raft.network.handshake import PROTOCOL
 from heroctl_core.state.envelope import SCHEMA

@@ -10,7 +10,7 @@ import click
 import pytest
 
 from heroctl_cli.main import heroctl
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
+from heroctl_core.services.access_control.authorization import OPERATOR
 from heroctl_core.state.commands import PutTask, RestoreRow
 from heroctl_core.tasks.records import TaskRecord
 from tests.harness.cli.results import Cli

@@ -14,9 +14,9 @@ import pytest
 from heroctl_cli.terminal import logs
 from heroctl_core import Client, ControlPlane, HeroctlError
 from heroctl_core.base.redaction import redact
-from heroctl_core.catalogue.access_control.tokens import derive_accessor, format_token
 from heroctl_core.config.model import Log
 from heroctl_core.crypto.keys import load_key_file
+from heroctl_core.services.access_control.tokens import derive_accessor, format_token
 from tests.harness.in_memory.memory_node import ServedNode
 
 SECRET = "Zq7made-up"

@@ -163,7 +163,7 @@ def test_callback_that_forks_is_not_resumed_in_its_child(
 def test_child_of_a_c_fork_cannot_release_a_directory(served: ServedNode, tmp_path: Path) -> None:
     before = f"""
 from pathlib import Path
-from heroctl_core.base.files import describe_lock_holder, lock_dir
+from heroctl_core.base.files.directory_locks import describe_lock_holder, lock_dir
 (directory := Path({str(tmp_path)!r}, "locked")).mkdir()
 lock = lock_dir(directory)
 """
@@ -190,7 +190,7 @@ def test_lock_works_in_a_child_that_gevent_patches_after_the_fork(served: Served
 
 def test_node_works_if_gevent_patches_after_the_imports(tmp_path: Path) -> None:
     program = """
-import signal, sys, heroctl_core.catalogue.extensions.call_queue, heroctl_core.raft.requests.reply
+import signal, sys, heroctl_core.services.extensions.call_queue, heroctl_core.raft.requests.reply
 from gevent import monkey; monkey.patch_all()
 signal.alarm(60)
 extension = heroctl_core.Extension("a", lambda *_: {})

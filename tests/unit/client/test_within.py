@@ -29,7 +29,7 @@ from heroctl_core import (
     UsageError,
     generate_key_file,
 )
-from heroctl_core.base.deadlines import deadline_scope, limit_wait
+from heroctl_core.base.threads.deadlines import deadline_scope, limit_wait
 from heroctl_core.server.http.dispatcher import RequestDispatcher
 from tests.harness.blocking_adapter import BlockingAdapter
 from tests.harness.node_kinds import open_node
@@ -63,10 +63,10 @@ TRANSFERS: list[Callable[[Any], object]] = [
 ]
 OTHER_TIMEOUTS = (
     "cache.follower.INITIAL_LOAD_TIMEOUT_S",
-    "catalogue.coordination.locks._GRACE_S",
-    "catalogue.members._TIMEOUT_S",
-    "catalogue.reads._GRACE_S",
-    "catalogue.writes._GRACE_S",
+    "services.coordination.locks._GRACE_S",
+    "services.members._TIMEOUT_S",
+    "services.reads._GRACE_S",
+    "services.writes._GRACE_S",
     "client.remote_locks.REQUEST_TIMEOUT_S",
     "client.blocking.client.REQUEST_TIMEOUT_S",
     "locks.session._RELEASE_TIMEOUT_S",

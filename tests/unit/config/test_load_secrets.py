@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.base.secret_files import resolve_credential_path
+from heroctl_core.base.files.secret_files import resolve_credential_path
 from heroctl_core.config import load, model
 from heroctl_core.config.arguments import parse_backup
 from heroctl_core.config.shared import parse_blocks

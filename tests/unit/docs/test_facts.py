@@ -162,7 +162,7 @@ def test_messages_say_cluster_key_and_recovery_kit() -> None:
         f"{path.relative_to(ROOT)}: {text}"
         for path in ROOT.glob("heroctl_*/**/*.py")
         for text in filter(uses_other_name, read_messages(path))
-    } == {"heroctl_core/recorded_phrases.py: backup key"}  # It is in a released JSON value.
+    } == {"heroctl_core/base/recorded_phrases.py: backup key"}  # It is in a released JSON value.
 
 
 def test_manual_says_cluster_key_and_recovery_kit() -> None:

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from heroctl_core import ActiveRun, Client, CommandRejected, ControlPlane, Lock, NotApplied
-from heroctl_core.catalogue.coordination.tasks import Tasks
 from heroctl_core.controller import controller
 from heroctl_core.locks import shutdown
+from heroctl_core.services.coordination.tasks import Tasks
 from heroctl_core.tasks import runner
 from heroctl_core.tasks.scheduling import MAX_ATTEMPTS
 from tests.harness.node_kinds import open_node

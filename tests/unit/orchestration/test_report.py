@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from heroctl_core.orchestration.report import Endpoint, MachineReport, ReplicaReport
-from heroctl_core.values.allocation import JobVersion
-from heroctl_core.values.job_spec import parse_job_spec
+from heroctl_core.values.jobs.allocation import JobVersion
+from heroctl_core.values.jobs.spec import parse_job_spec
 
 SPEC = {"run_by": "heroctl", "image": "web:1", "ports": {"http": 80}}
 

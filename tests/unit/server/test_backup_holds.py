@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.recorded_phrases import SELF_CONFIRMING
+from heroctl_core.base.recorded_phrases import SELF_CONFIRMING
 from heroctl_core.responses.backup_holds import iter_backup_holds
 
 HEALTHY = {

@@ -8,10 +8,10 @@ import os
 
 import pytest
 
-from heroctl_core.catalogue.access_control.authorization import Actor, Policy, Rule
-from heroctl_core.catalogue.audit import verify_chain
 from heroctl_core.client import credentials
 from heroctl_core.errors import CommandRejected, UsageError
+from heroctl_core.services.access_control.authorization import Actor, Policy, Rule
+from heroctl_core.services.audit import verify_chain
 from tests.harness.in_memory.memory_node import ServedNode
 
 AUDITOR = {"resource": "operator", "name": "audit", "actions": ["read"]}

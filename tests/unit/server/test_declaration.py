@@ -6,7 +6,6 @@ from typing import Annotated, Any, cast
 
 import pytest
 
-from heroctl_core.catalogue.access_control.authorization import OPERATOR, Actor
 from heroctl_core.errors import CommandRejected, UsageError
 from heroctl_core.server.declaration import operation
 from heroctl_core.server.node_interface import ApiNode
@@ -15,6 +14,7 @@ from heroctl_core.server.query import Consistency, integer
 from heroctl_core.server.route import Retry, Route
 from heroctl_core.server.schemas import Json
 from heroctl_core.server.wire import ApiCall, ApiReply
+from heroctl_core.services.access_control.authorization import OPERATOR, Actor
 
 Copies = Annotated[int, integer("the number of copies", 9)]
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.errors import HeroctlError
 from heroctl_core.server import operations
+from heroctl_core.services.catalogue import Catalogue
 from heroctl_core.state.view import Row, View
 from tests.harness.in_memory.memory_node import ServedNode
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from heroctl_cli.main import run
-from heroctl_core.catalogue.access_control.authorization import Rule
 from heroctl_core.config.model import Limits
 from heroctl_core.server.routes import ROUTES
+from heroctl_core.services.access_control.authorization import Rule
 from heroctl_core.state.permissions import ACTIONS, RESOURCES
 from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.paths import ROOT

@@ -103,7 +103,7 @@ calls = 0
 
 def count(frame, event, argument):
     global calls
-    if frame.f_code.co_filename.endswith(("writer.py", "base/files.py", "container.py")):
+    if frame.f_code.co_filename.endswith(("writer.py", "atomic.py", "container.py")):
         calls += 1
         if calls == int(kill_at):
             os.kill(os.getpid(), signal.SIGKILL)

@@ -17,7 +17,7 @@ import pytest
 
 from heroctl_core import limits
 from heroctl_core.base import portable
-from heroctl_core.base.second_core import INLINE_BYTES
+from heroctl_core.base.threads.second_core import INLINE_BYTES
 from heroctl_core.errors import ArchiveError, Damaged, FileFault
 from heroctl_core.snapshot import envelope
 from heroctl_core.snapshot.archive import hash_archive_file, open_archive, outline

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from heroctl_core.base.codec import pack, unpack
-from heroctl_core.kinds import KINDS
+from heroctl_core.base.kinds import KINDS
 from heroctl_core.state.command_kinds import to_operation
 from heroctl_core.state.commands import (
     Command,

@@ -9,11 +9,11 @@ from datetime import UTC, datetime
 import pytest
 
 from heroctl_core import Client, TaskRunState
-from heroctl_core.catalogue.coordination.tasks import Tasks
 from heroctl_core.client.remote_locks import RemoteTasks
 from heroctl_core.locks import election
 from heroctl_core.locks.lock import Lock
 from heroctl_core.raft.interface import Renewal
+from heroctl_core.services.coordination.tasks import Tasks
 from heroctl_core.tasks import runner, scheduling
 from heroctl_core.tasks.schedules import parse_schedule
 from tests.harness.in_memory.memory_node import serve

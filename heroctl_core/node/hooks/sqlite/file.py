@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import Final
 
 from .... import limits
-from ....base.files import create_directory, wrap_os_errors
+from ....base.files.atomic import create_directory
+from ....base.files.os_errors import wrap_os_errors
 from ....state.saved_copy import DATA_BYTES
 from ..data_adapter import HookFailed, PresentData
 from .free_space import HEADER_BYTES, erase_free_space

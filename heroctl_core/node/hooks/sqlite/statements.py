@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from ....base import portable
-from ....interpreter import is_process_shared
+from ....base.interpreter import is_process_shared
 
 _BUSY_S: Final = 4.0  # A save may wait twice, and a closing node gives it ten seconds.
 ATTEMPT_S: Final = 0.003  # One attempt waits this long for a lock, and so does the pause after it.

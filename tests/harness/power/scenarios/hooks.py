@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from heroctl_core import ControlPlane, generate_key_file, restore
-from heroctl_core.base.files import PARTIAL_SUFFIX
+from heroctl_core.base.files.names import PARTIAL_SUFFIX
 from heroctl_core.state import saved_copy
 from tests.harness.polling import wait
 

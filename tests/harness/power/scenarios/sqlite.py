@@ -18,7 +18,7 @@ from typing import Final
 from unittest.mock import patch
 
 from heroctl_core import ControlPlane, generate_key_file, restore
-from heroctl_core.base.files import PARTIAL_SUFFIX
+from heroctl_core.base.files.names import PARTIAL_SUFFIX
 from heroctl_core.errors import PartialCopy
 from heroctl_core.state import saved_copy
 

@@ -9,10 +9,10 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from heroctl_core.backup.continuous.stored_writes import StoredWrites
+from heroctl_core.node.auto_recovery.handover import Handover
+from heroctl_core.node.auto_recovery.sign_destination import SignDestination
+from heroctl_core.node.auto_recovery.start_mark import StartMark
 from heroctl_core.node.backups.services import NodeBackups
-from heroctl_core.node.restores.handover import Handover
-from heroctl_core.node.restores.sign_destination import SignDestination
-from heroctl_core.node.restores.start_mark import StartMark
 from heroctl_core.recovery.automatic import destinations
 from heroctl_core.recovery.automatic.sign_of_life import SignOfLife, open_sign
 

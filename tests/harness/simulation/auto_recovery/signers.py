@@ -10,7 +10,7 @@ from heroctl_core.backup.storage.base import BackupStorage
 from heroctl_core.config.model import Storage
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import StorageUnavailable
-from heroctl_core.node.restores.sign_writer import SignWriter, describe_cluster
+from heroctl_core.node.auto_recovery.sign_writer import SignWriter, describe_cluster
 from heroctl_core.raft.interface import Member
 from heroctl_core.recovery.automatic.sign_of_life import SignOfLife
 

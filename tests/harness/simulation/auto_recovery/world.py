@@ -23,7 +23,7 @@ from typing import Any, Final, NoReturn
 from unittest.mock import patch
 
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.node.restores import sign_destination, sign_writer
+from heroctl_core.node.auto_recovery import sign_destination, sign_writer
 from heroctl_core.raft.datadir.header import Header
 from heroctl_core.raft.network.handshake import Hello, classify_peer
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from heroctl_cli.cluster.local_cluster import LocalNode
+from heroctl_cli.local.cluster import LocalNode
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.crypto.keys import generate_key_file
 from tests.harness.injectors.small_disk import SmallDisk

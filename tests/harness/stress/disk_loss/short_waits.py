@@ -12,7 +12,7 @@ from heroctl_core.backup.runs.scheduling import retry_after_ms
 # are delays before a retry.
 SHORT_WAITS: Final = {
     "heroctl_core.recovery.automatic.rules.SILENCE_S": 0.5,
-    "heroctl_core.node.restores.automatic_recovery._READ_INTERVAL_S": 0.25,
+    "heroctl_core.node.auto_recovery.runner._READ_INTERVAL_S": 0.25,
     "heroctl_core.node.restores.confirmation.CLAIM_WAIT_S": 0.2,
     "heroctl_core.node.restores.confirmation._RETRY_S": (0.5, 1.0),
     "heroctl_core.recovery.automatic.procedure._FETCH_DELAY_S": (0.5, 1.0),

@@ -14,8 +14,8 @@ from heroctl_core.backup.conflicts.collision_rules import (
 from heroctl_core.backup.naming.names import build_archive_name, build_segment_name
 from heroctl_core.backup.naming.ownership import Owner
 from heroctl_core.backup.storage.base import ListedObject
-from heroctl_core.catalogue.records.backup_records import Archive, Run, RunState
 from heroctl_core.limits import BACKUP_RECORDS
+from heroctl_core.services.backup_records.backup_records import Archive, Run, RunState
 from heroctl_core.snapshot.change_segment import SegmentHeader
 
 DAY_MS = 86_400_000

@@ -14,13 +14,13 @@ from heroctl_core.backup.conflicts.timeline_monitor import TimelineMonitor
 from heroctl_core.backup.conflicts.timeline_survey import TimelineSurveyor
 from heroctl_core.backup.inventory.catalog import Catalog
 from heroctl_core.backup.storage.base import ListedObject
-from heroctl_core.catalogue.records.backup_records import Run
-from heroctl_core.catalogue.records.declarations import MISSED_WRITES, REPLACES
-from heroctl_core.catalogue.records.record_types import MissedWrites
 from heroctl_core.errors import RecoveryError
 from heroctl_core.raft.interface import Generation
 from heroctl_core.recovery.applying.confirmation import ClaimDestination, ConfirmationAttempt
 from heroctl_core.recovery.planning.confirmation_rules import RestoredTimeline
+from heroctl_core.services.backup_records.backup_records import Run
+from heroctl_core.services.backup_records.declarations import MISSED_WRITES, REPLACES
+from heroctl_core.services.backup_records.record_types import MissedWrites
 from tests.harness.backups.backed_up import BackedUp
 from tests.harness.in_memory.bucket import Bucket, get_timeline_id, restore
 from tests.harness.in_memory.changing_cluster import CLUSTER_ID, KEY, ChangingCluster

@@ -5,7 +5,7 @@ import pytest
 from heroctl_core.backup.health.damage_recorder import record_judgement
 from heroctl_core.backup.inventory.findings import Judgement, build_finding
 from heroctl_core.backup.runs.run import record_copy
-from heroctl_core.catalogue.records.backup_records import Copy, CopyState
+from heroctl_core.services.backup_records.backup_records import Copy, CopyState
 from tests.harness.backups.shop_backups import NOW_MS, Shop, outline_of
 
 

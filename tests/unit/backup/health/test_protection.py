@@ -11,10 +11,10 @@ from heroctl_core.backup.health.protection import (
     mark_unknown_copies,
 )
 from heroctl_core.backup.health.safety import BackupEvidence
-from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState, Pruned
-from heroctl_core.catalogue.records.damage import Damage, DamageFinding
-from heroctl_core.catalogue.records.failed_checks import find_failed_checks
 from heroctl_core.config.model import Storage
+from heroctl_core.services.backup_records.backup_records import Archive, Copy, CopyState, Pruned
+from heroctl_core.services.backup_records.damage import Damage, DamageFinding
+from heroctl_core.services.backup_records.failed_checks import find_failed_checks
 
 NOW_MS = 1_790_000_000_000
 GOOD = Copy(CopyState.OK, 1, 1)

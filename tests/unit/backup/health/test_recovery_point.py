@@ -8,8 +8,8 @@ import pytest
 
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary, compute_recovery_point
 from heroctl_core.backup.health.recovery_point import RecoveryPoint, find_restore_conditions
-from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Storage
+from heroctl_core.services.backup_records.backup_records import Archive, Copy, CopyState
 
 NOW_MS = 1_790_000_000_000
 HOUR_S = 3600

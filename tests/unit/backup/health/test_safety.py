@@ -8,7 +8,8 @@ import pytest
 
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary
 from heroctl_core.backup.health.safety import BackupEvidence, Safety, derive_safety
-from heroctl_core.catalogue.records.backup_records import (
+from heroctl_core.config.model import Storage
+from heroctl_core.services.backup_records.backup_records import (
     Archive,
     Check,
     Copy,
@@ -17,8 +18,7 @@ from heroctl_core.catalogue.records.backup_records import (
     UploadedChanges,
     Verdict,
 )
-from heroctl_core.catalogue.records.damage import Damage, DamageFinding
-from heroctl_core.config.model import Storage
+from heroctl_core.services.backup_records.damage import Damage, DamageFinding
 
 NOW_MS = 1_790_000_000_000
 STORAGES = (Storage("s3", "near"), Storage("s3", "far", offsite=True))

@@ -11,8 +11,8 @@ from heroctl_core.backup.inventory.destination_contents import (
     merge_rewrapped_records,
 )
 from heroctl_core.backup.naming.names import build_archive_name
-from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.model import Storage
+from heroctl_core.services.backup_records.backup_records import Archive, Copy, CopyState
 
 NEAR = Storage("s3", "near")
 FAR = Storage("s3", "far", offsite=True)

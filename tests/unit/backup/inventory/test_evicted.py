@@ -3,7 +3,7 @@
 import pytest
 
 from heroctl_core.backup.inventory.evicted import has_verdict
-from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
+from heroctl_core.services.backup_records.backup_records import Archive, Copy, CopyState
 
 UNVERIFIED = Copy(CopyState.UNVERIFIED, 1)
 

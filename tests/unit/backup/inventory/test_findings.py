@@ -14,7 +14,7 @@ from heroctl_core.backup.inventory.findings import (
     is_plausible,
 )
 from heroctl_core.backup.naming.names import build_archive_name
-from heroctl_core.catalogue.records.damage import DamageFinding
+from heroctl_core.services.backup_records.damage import DamageFinding
 
 CLUSTER_ID = "a" * 12
 

@@ -8,7 +8,7 @@ import pytest
 
 from heroctl_core.backup.inventory.segments import _Prefetcher
 from heroctl_core.backup.storage.base import PARALLEL_READS, ListedObject
-from heroctl_core.base.thread_pool import DaemonThreadPool
+from heroctl_core.base.threads.pool import DaemonThreadPool
 from heroctl_core.state.journal import FULL_BYTES
 
 

@@ -21,15 +21,15 @@ from heroctl_core.backup.pruning.retention import RetentionPlan
 from heroctl_core.backup.pruning.segment_retention import SegmentPrunePlan
 from heroctl_core.backup.storage.base import ListedObject, ObjectHead
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import (
+from heroctl_core.config.retention_policy import RetentionPolicy
+from heroctl_core.services.backup_records.backup_records import (
     Copy,
     CopyState,
     Pruned,
     RetentionHold,
     Run,
 )
-from heroctl_core.catalogue.records.record_types import PolicyAge
-from heroctl_core.config.retention_policy import RetentionPolicy
+from heroctl_core.services.backup_records.record_types import PolicyAge
 from tests.harness.backups.shop_backups import NOW_MS, OURS, outline_of, segment_name
 
 POLICY = RetentionPolicy(30, 3, changes_days=2)

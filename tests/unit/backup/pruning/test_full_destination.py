@@ -15,15 +15,15 @@ from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.backup.storage.s3_errors import S3ErrorResponse, classify_error_response
 from heroctl_core.backup.stored_archives import StoredBackups
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import (
+from heroctl_core.base.recorded_phrases import FULL_HINT
+from heroctl_core.errors import CommandRejected, StorageDenied
+from heroctl_core.services.backup_records.backup_records import (
     Copy,
     CopyState,
     Run,
     RunState,
     replace_archive_copy,
 )
-from heroctl_core.errors import CommandRejected, StorageDenied
-from heroctl_core.recorded_phrases import FULL_HINT
 from heroctl_core.snapshot.change_segment import SegmentHeader
 from tests.harness.backups.shop_backups import NOW_MS, OURS, Shop, names_at, outline_of
 from tests.harness.clock import ManualClock

@@ -8,13 +8,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from heroctl_core.base.cancellation import cancellation_scope
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import Pruned, Run, RunState
-from heroctl_core.catalogue.records.declarations import POLICY_AGE
+from heroctl_core.base.threads.cancellation import cancellation_scope
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import Interrupted, StorageDenied
+from heroctl_core.services.backup_records.backup_records import Pruned, Run, RunState
+from heroctl_core.services.backup_records.declarations import POLICY_AGE
 from tests.harness.backups.script_history import HOUR_S, ScriptHistory
 
 POLICY = RetentionPolicy(10, 1, changes_days=3)

@@ -4,9 +4,9 @@ import pytest
 
 from heroctl_core.backup.naming.names import VERSION_SEPARATOR
 from heroctl_core.backup.storage.base import ListedObject
-from heroctl_core.catalogue.records.backup_records import RetentionHold
-from heroctl_core.catalogue.records.declarations import HOLD, ORIGIN
 from heroctl_core.config.retention_policy import RetentionPolicy
+from heroctl_core.services.backup_records.backup_records import RetentionHold
+from heroctl_core.services.backup_records.declarations import HOLD, ORIGIN
 from tests.harness.backups.shop_backups import NOW_MS, Shop, outline_of
 from tests.harness.in_memory.memory_storage import MemoryStorage
 

@@ -13,10 +13,10 @@ from heroctl_core.backup.pruning.retention import (
     plan_versions,
 )
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import RestoreTest, Run, RunState, Verdict
 from heroctl_core.config.model import Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.errors import ConfigError
+from heroctl_core.services.backup_records.backup_records import RestoreTest, Run, RunState, Verdict
 
 NOW_MS = 1_797_390_000_000  # 2026-12-16T03:00:00Z
 OURS = "a1" * 16

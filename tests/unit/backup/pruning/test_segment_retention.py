@@ -14,8 +14,8 @@ from heroctl_core.backup.pruning.prune import delete_within_time_limit
 from heroctl_core.backup.pruning.segment_retention import plan_segment_deletion
 from heroctl_core.backup.storage.base import ListedObject
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import RetentionHold
 from heroctl_core.errors import PermissionMissing, StorageDenied, StorageUnavailable
+from heroctl_core.services.backup_records.backup_records import RetentionHold
 from heroctl_core.values.timeline_ids import format_timeline_id, shorten_id
 from tests.harness.backups.shop_backups import (
     NOW_MS,

@@ -21,8 +21,8 @@ from heroctl_core.backup.repair.rules import (
     was_deleted,
 )
 from heroctl_core.base.clock import DAY_MS
-from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState
 from heroctl_core.config.retention_policy import RetentionPolicy
+from heroctl_core.services.backup_records.backup_records import Archive, Copy, CopyState
 
 CLUSTER_ID = "a1" * 16
 NOW_MS = 1000 * DAY_MS

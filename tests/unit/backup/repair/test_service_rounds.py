@@ -7,8 +7,8 @@ import pytest
 from heroctl_core.backup.inventory.destination_contents import remove_copy_from_record
 from heroctl_core.backup.inventory.findings import build_finding
 from heroctl_core.backup.runs.run import record_copy
-from heroctl_core.catalogue.records.backup_store import change_damage
 from heroctl_core.errors import StorageUnavailable
+from heroctl_core.services.backup_records.backup_store import change_damage
 from tests.harness.backups.repairing_node import (
     DAY_S,
     RepairingNode,

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.repair import location_check
-from heroctl_core.catalogue.records.backup_records import Copy, Run, RunState
-from heroctl_core.catalogue.records.failed_checks import find_failed_checks
+from heroctl_core.services.backup_records.backup_records import Copy, Run, RunState
+from heroctl_core.services.backup_records.failed_checks import find_failed_checks
 from tests.harness.backups.repairing_node import DAY_S, HOUR_S, RepairingNode, flip_byte
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults
 from tests.harness.servers.s3_server import s3_server

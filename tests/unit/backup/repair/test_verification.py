@@ -7,9 +7,9 @@ import pytest
 from heroctl_core.backup.inventory.catalog import Location
 from heroctl_core.backup.repair import verification
 from heroctl_core.backup.repair.reading import ObjectReader
-from heroctl_core.catalogue.records.backup_records import Copy, CopyState
-from heroctl_core.catalogue.records.declarations import CHANGES
 from heroctl_core.errors import FileFault, PermissionMissing, StorageDenied, StorageUnavailable
+from heroctl_core.services.backup_records.backup_records import Copy, CopyState
+from heroctl_core.services.backup_records.declarations import CHANGES
 from tests.harness.backups.repairing_node import HOUR_S, RepairingNode, fail_with, record_reads
 from tests.harness.in_memory.memory_node import KEY
 

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
 
 from heroctl_core.backup.runs.due_work import DueWork
-from heroctl_core.base.cancellation import raise_if_cancelled
+from heroctl_core.base.threads.cancellation import raise_if_cancelled
 from heroctl_core.errors import NotApplied
 from tests.harness.polling import DEADLINE_S
 

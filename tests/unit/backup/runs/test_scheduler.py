@@ -9,7 +9,7 @@ import pytest
 
 from heroctl_core.backup.runs import scheduler as scheduler_module
 from heroctl_core.backup.runs.scheduler import DestinationTasks, Scheduler
-from heroctl_core.catalogue.records.backup_records import Run, RunState
+from heroctl_core.services.backup_records.backup_records import Run, RunState
 from tests.harness.backups.timers import disable_backup_timers
 from tests.harness.polling import DEADLINE_S, wait
 

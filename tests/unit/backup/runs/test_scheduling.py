@@ -13,7 +13,13 @@ from heroctl_core.backup.runs.scheduling import (
     retry_after_ms,
 )
 from heroctl_core.base.schedule import Schedule, jitter_ms
-from heroctl_core.catalogue.records.backup_records import Archive, Copy, CopyState, Run, RunState
+from heroctl_core.services.backup_records.backup_records import (
+    Archive,
+    Copy,
+    CopyState,
+    Run,
+    RunState,
+)
 
 HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS

@@ -11,8 +11,8 @@ from heroctl_core.backup.runs.planned import Planned
 from heroctl_core.backup.runs.scheduler import RunPlanner
 from heroctl_core.backup.runs.scheduling import choose_next_run
 from heroctl_core.base.schedule import Schedule
-from heroctl_core.catalogue.records.backup_records import Run, RunState
 from heroctl_core.config.model import Backup
+from heroctl_core.services.backup_records.backup_records import Run, RunState
 from tests.harness.backups.backed_up import DAY_MS, BackedUp
 
 MINUTE_MS = 60_000

@@ -19,7 +19,7 @@ from heroctl_core.backup.naming.object_metadata import build_archive_record, bui
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.base.clock import rfc3339, rfc3339_ms
-from heroctl_core.base.files import lock_dir
+from heroctl_core.base.files.directory_locks import lock_dir
 from heroctl_core.config import model
 from heroctl_core.errors import Unreachable
 from heroctl_core.snapshot.archive import outline

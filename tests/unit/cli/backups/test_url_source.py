@@ -11,7 +11,7 @@ import pytest
 from heroctl_cli.setup.keys import format_kit
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.directory import DirectoryStorage
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.config.model import Config
 from heroctl_core.snapshot.archive import outline
 from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from heroctl_core.catalogue.access_control.authorization import Rule
+from heroctl_core.services.access_control.authorization import Rule
 from tests.harness.in_memory.memory_node import ServedNode
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.access_control.authorization import Decision, Rule
+from heroctl_core.services.access_control.authorization import Decision, Rule
 from tests.harness.in_memory.memory_node import ServedNode
 
 

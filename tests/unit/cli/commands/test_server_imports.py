@@ -51,7 +51,7 @@ NOT_NEEDED_TO_RESPOND = (
     *("boto3", "croniter", "html", "zstandard", "heroctl_core.snapshot"),
     *("heroctl_core.recovery.facts", "heroctl_core.recovery.planning.plan"),
     *("email", "heroctl_core.alerts.facts", "heroctl_core.server.metrics"),
-    *("heroctl_core.client.wire", "heroctl_core.values.job_spec"),
+    *("heroctl_core.client.wire", "heroctl_core.values.jobs.spec"),
 )
 NOT_NEEDED_BY_RAFT = (
     *NOT_NEEDED_TO_RESPOND,

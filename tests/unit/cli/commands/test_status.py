@@ -16,9 +16,9 @@ from heroctl_cli.cluster.sizes import describe_needed_memory, describe_state_siz
 from heroctl_core import ControlPlane
 from heroctl_core.alerts.rules import RULES
 from heroctl_core.backup.health.lag import DestinationLag, LagSummary
-from heroctl_core.catalogue.access_control.authorization import Actor
 from heroctl_core.raft.interface import Mode
 from heroctl_core.server.metrics import render_exposition
+from heroctl_core.services.access_control.authorization import Actor
 from heroctl_core.values.alerts import AlertProblem
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.polling import wait

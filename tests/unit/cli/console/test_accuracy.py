@@ -21,8 +21,8 @@ from heroctl_cli.console.restorable import DestinationCheck
 from heroctl_cli.main import run
 from heroctl_core import Client
 from heroctl_core.alerts.rules import RULES, AlertProblem
-from heroctl_core.catalogue.records.backup_records import CopyState
 from heroctl_core.server.status import Status
+from heroctl_core.services.backup_records.backup_records import CopyState
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.samples.backup_history import seed_backups, seed_restore_tests

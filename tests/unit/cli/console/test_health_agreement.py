@@ -12,7 +12,7 @@ import pytest
 from heroctl_cli.cluster import conditions
 from heroctl_cli.cluster.health import assess_health
 from heroctl_core.backup.health.recovery_point import RecoveryPoint
-from heroctl_core.recorded_phrases import UNREADABLE_RECOVERY_POINT
+from heroctl_core.base.recorded_phrases import UNREADABLE_RECOVERY_POINT
 from heroctl_core.server.status import _PAUSED_WARNING, Status
 from tests.harness.console_browser import ConsoleBrowser
 from tests.harness.in_memory.memory_node import ServedNode

@@ -13,7 +13,7 @@ import pytest
 
 from heroctl_cli.main import run
 from heroctl_core import ControlPlane, generate_key_file
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.base.local_ports import find_free_ports
 from tests.harness.cli.results import Cli
 from tests.harness.injectors.s3_faults import Fault, S3Faults, s3_faults

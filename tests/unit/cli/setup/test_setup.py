@@ -16,17 +16,17 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local import resolve_local_machine
+from heroctl_cli.local.this_machine import resolve_local_machine
 from heroctl_cli.main import run
 from heroctl_cli.setup.keys import read_backup_key
 from heroctl_core import ControlPlane, outline
 from heroctl_core.backup.naming.names import build_archive_name
-from heroctl_core.base.files import write_atomic
+from heroctl_core.base.files.atomic import write_atomic
 from heroctl_core.config.destinations import format_destination, parse_destination
 from heroctl_core.config.model import Config, Storage
 from heroctl_core.crypto.keys import generate_key_file, load_key_file
 from heroctl_core.errors import NoKey
-from heroctl_core.node.restores.offline import DataDirStage, classify_data_dir
+from heroctl_core.node.offline.state import DataDirStage, classify_data_dir
 from heroctl_core.raft.network import probe
 from tests.harness.cli.results import Cli
 from tests.harness.injectors.crashes import Killed

@@ -14,9 +14,9 @@ import pytest
 from heroctl_cli.main import run
 from heroctl_cli.terminal import output
 from heroctl_core.base.codec import pack
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
+from heroctl_core.base.recorded_phrases import STALE_READ_HINT
 from heroctl_core.errors import ReadOnly
-from heroctl_core.recorded_phrases import STALE_READ_HINT
+from heroctl_core.services.access_control.authorization import OPERATOR
 from heroctl_core.state.commands import PutJob
 from tests.harness.in_memory.memory_node import ServedNode
 

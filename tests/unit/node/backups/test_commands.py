@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.errors import NodeFault
 from heroctl_core.node.backups.commands import LocalBackupCommands
+from heroctl_core.services.access_control.authorization import OPERATOR
 from tests.harness.backups.repairing_node import fail_with
 from tests.harness.in_memory.memory_node import MemoryNode
 

@@ -10,10 +10,6 @@ import pytest
 
 from heroctl_core.backup.inventory.destination_records import update_destination_records
 from heroctl_core.backup.inventory.findings import build_finding
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
-from heroctl_core.catalogue.records.backup_records import Run, RunState
-from heroctl_core.catalogue.records.backup_store import change_damage
-from heroctl_core.catalogue.records.declarations import REHEARSAL
 from heroctl_core.config.model import Backup, Cluster, Config, Storage
 from heroctl_core.config.shared import SharedConfig, seal_shared_config
 from heroctl_core.errors import StorageUnavailable
@@ -21,6 +17,10 @@ from heroctl_core.node.backups.health import BackupHealth
 from heroctl_core.node.backups.services import BackupServices
 from heroctl_core.node.keys.loading import NodeKeys
 from heroctl_core.raft.interface import Mode
+from heroctl_core.services.access_control.authorization import OPERATOR
+from heroctl_core.services.backup_records.backup_records import Run, RunState
+from heroctl_core.services.backup_records.backup_store import change_damage
+from heroctl_core.services.backup_records.declarations import REHEARSAL
 from heroctl_core.state.cluster_commands import PutSharedConfig
 from heroctl_core.state.shared_config import SHARED_CONFIG_KEY
 from tests.harness.backups.continuous_node import ContinuousNode, store_first_backup

@@ -10,10 +10,10 @@ import pytest
 from heroctl_core import ControlPlane, generate_key_file
 from heroctl_core.backup.inventory.destination_records import update_destination_records
 from heroctl_core.backup.storage.directory import METADATA_DIR
-from heroctl_core.catalogue.records.declarations import FORMER_DESTINATIONS
 from heroctl_core.config.destinations import parse_destination
 from heroctl_core.config.model import Backup, Config
 from heroctl_core.node.backups.move_markers import MoveMarkers
+from heroctl_core.services.backup_records.declarations import FORMER_DESTINATIONS
 from tests.harness.polling import wait
 
 

@@ -16,8 +16,15 @@ from heroctl_core.backup.inventory.destination_records import update_destination
 from heroctl_core.backup.runs.due_work import DueWork
 from heroctl_core.backup.runs.scheduler import Scheduler
 from heroctl_core.base.clock import SystemClock
-from heroctl_core.base.closing_timer import ClosingTimer
-from heroctl_core.catalogue.records.backup_records import (
+from heroctl_core.base.threads.closing_timer import ClosingTimer
+from heroctl_core.config import model
+from heroctl_core.config.model import Backup, Cluster, Config, Continuous, Node, Storage
+from heroctl_core.node.backups import assembly, services
+from heroctl_core.node.backups.config_comparison import has_moved_destinations
+from heroctl_core.node.backups.services import NodeBackups
+from heroctl_core.raft.datadir.directory import DataDirectory
+from heroctl_core.recovery.restore_tests.service import RestoreTests
+from heroctl_core.services.backup_records.backup_records import (
     Archive,
     Copy,
     CopyState,
@@ -26,17 +33,10 @@ from heroctl_core.catalogue.records.backup_records import (
     RunState,
     Verdict,
 )
-from heroctl_core.catalogue.records.backup_store import change_damage
-from heroctl_core.catalogue.records.damage import DamageFinding
-from heroctl_core.catalogue.records.declarations import REHEARSAL, RESTORE_TESTS, STARTED_TEST
-from heroctl_core.catalogue.write_gate import WriteGate
-from heroctl_core.config import model
-from heroctl_core.config.model import Backup, Cluster, Config, Continuous, Node, Storage
-from heroctl_core.node.backups import assembly, services
-from heroctl_core.node.backups.config_comparison import has_moved_destinations
-from heroctl_core.node.backups.services import NodeBackups
-from heroctl_core.raft.datadir.directory import DataDirectory
-from heroctl_core.recovery.selftest.restore_tests import RestoreTests
+from heroctl_core.services.backup_records.backup_store import change_damage
+from heroctl_core.services.backup_records.damage import DamageFinding
+from heroctl_core.services.backup_records.declarations import REHEARSAL, RESTORE_TESTS, STARTED_TEST
+from heroctl_core.services.write_gate import WriteGate
 from tests.harness.in_memory.memory_node import CLUSTER, MemoryNode
 from tests.harness.polling import DEADLINE_S, wait
 

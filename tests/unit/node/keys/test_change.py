@@ -9,16 +9,16 @@ from pathlib import Path
 import pytest
 
 from heroctl_core.backup.inventory.findings import build_finding
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
-from heroctl_core.catalogue.records.backup_records import Check, RestoreTest, Verdict
-from heroctl_core.catalogue.records.backup_store import change_damage
-from heroctl_core.catalogue.records.declarations import KEY_STATE, RESEALED, RESTORE_TESTS
 from heroctl_core.config.model import Backup, Storage
 from heroctl_core.crypto.key_state import KeyState
 from heroctl_core.crypto.keys import combine_keys
 from heroctl_core.node.keys.change import KeyChange
 from heroctl_core.node.keys.loading import NodeKeys
 from heroctl_core.raft.network.handshake import Hello
+from heroctl_core.services.access_control.authorization import OPERATOR
+from heroctl_core.services.backup_records.backup_records import Check, RestoreTest, Verdict
+from heroctl_core.services.backup_records.backup_store import change_damage
+from heroctl_core.services.backup_records.declarations import KEY_STATE, RESEALED, RESTORE_TESTS
 from tests.harness.backups.backed_up import BackedUp
 from tests.harness.in_memory.memory_node import CLUSTER, KEY
 from tests.harness.samples.keys import OLD

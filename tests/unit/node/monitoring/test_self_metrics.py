@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.catalogue.catalogue import Catalogue
 from heroctl_core.crypto.sealed import Keyring
 from heroctl_core.node.monitoring.self_metrics import NodeMetricsRecorder
 from heroctl_core.raft.interface import COMMIT_BOUNDS_S, CommitTimes
+from heroctl_core.services.catalogue import Catalogue
 from tests.harness.clock import ManualClock
 from tests.harness.in_memory.replicator import InMemoryReplicator
 

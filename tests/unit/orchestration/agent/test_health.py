@@ -12,7 +12,7 @@ import pytest
 from heroctl_core import Invalid
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.orchestration.agent.health import run_check
-from heroctl_core.values.job_spec import parse_job_spec
+from heroctl_core.values.jobs.spec import parse_job_spec
 
 
 @pytest.mark.parametrize(

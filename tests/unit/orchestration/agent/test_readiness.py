@@ -15,8 +15,8 @@ from heroctl_core.orchestration.agent.replica import Replica
 from heroctl_core.orchestration.agent.steps import select_retiring
 from heroctl_core.orchestration.drivers.interface import Instance, InstanceConfig
 from heroctl_core.orchestration.report import ReplicaReport
-from heroctl_core.values.allocation import Allocation, JobVersion
-from heroctl_core.values.job_spec import parse_job_spec
+from heroctl_core.values.jobs.allocation import Allocation, JobVersion
+from heroctl_core.values.jobs.spec import parse_job_spec
 
 OLD, NEW = 1, 2  # the host ports of two versions
 VOLUMES = [{"name": "data", "path": "/data"}]

@@ -16,9 +16,9 @@ from heroctl_core.orchestration.report import MachineReport
 from heroctl_core.orchestration.scheduler.machines import Machine
 from heroctl_core.orchestration.scheduler.plan import Observation
 from heroctl_core.orchestration.scheduler.progress import describe_progress
-from heroctl_core.values.allocation import Allocation, JobVersion
-from heroctl_core.values.job_spec import parse_job_spec
-from heroctl_core.values.job_status import JobStatus
+from heroctl_core.values.jobs.allocation import Allocation, JobVersion
+from heroctl_core.values.jobs.spec import parse_job_spec
+from heroctl_core.values.jobs.status import JobStatus
 
 
 class Host:

@@ -10,8 +10,8 @@ from heroctl_core.orchestration.agent.health import Health, record_check
 from heroctl_core.orchestration.agent.orders import Order
 from heroctl_core.orchestration.agent.steps import compute_backoff_s, plan_steps, select_retiring
 from heroctl_core.orchestration.drivers.interface import Instance, InstanceConfig
-from heroctl_core.values.allocation import Allocation, JobVersion
-from heroctl_core.values.job_spec import parse_job_spec
+from heroctl_core.values.jobs.allocation import Allocation, JobVersion
+from heroctl_core.values.jobs.spec import parse_job_spec
 
 OVERLAPS = {"ports": {"http": 80}}
 STOPS_FIRST = {"ports": {"http": 80}, "host_ports": {"http": 80}}

@@ -16,8 +16,8 @@ from heroctl_core.orchestration.drivers.interface import (
     InstanceConfig,
     PullInProgress,
 )
-from heroctl_core.values.allocation import JobVersion
-from heroctl_core.values.job_spec import parse_job_spec
+from heroctl_core.values.jobs.allocation import JobVersion
+from heroctl_core.values.jobs.spec import parse_job_spec
 
 
 def read_words(path: Path) -> list[str]:

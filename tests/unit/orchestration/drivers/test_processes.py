@@ -17,8 +17,8 @@ from heroctl_core.orchestration.drivers.interface import (
     InstanceConfig,
 )
 from heroctl_core.orchestration.drivers.processes import ProcessDriver
-from heroctl_core.values.allocation import JobVersion
-from heroctl_core.values.job_spec import parse_job_spec
+from heroctl_core.values.jobs.allocation import JobVersion
+from heroctl_core.values.jobs.spec import parse_job_spec
 from tests.harness.polling import wait
 
 

@@ -14,7 +14,7 @@ from heroctl_core.orchestration.ingress.formats import Listeners, build_sites
 from heroctl_core.orchestration.ingress.table import RoutingTable
 from heroctl_core.orchestration.ingress.writer import IngressWriter
 from heroctl_core.state.commands import PutNodeState
-from heroctl_core.values.allocation import KEEP
+from heroctl_core.values.jobs.allocation import KEEP
 from tests.harness.node_kinds import open_node, real_node_only
 from tests.harness.samples.ingress_rows import (
     VERSION,

@@ -12,9 +12,9 @@ import pytest
 from heroctl_core import Context, limits
 from heroctl_core.alerts.facts import AlertFacts
 from heroctl_core.alerts.rules import evaluate_rules
-from heroctl_core.values.allocation import DRAINS_PREFIX
-from heroctl_core.values.job_status import JobStatus
-from heroctl_core.values.proxy_record import PROXIES_PREFIX, ProxyRecord, RouteFailure
+from heroctl_core.values.jobs.allocation import DRAINS_PREFIX
+from heroctl_core.values.jobs.proxy_record import PROXIES_PREFIX, ProxyRecord, RouteFailure
+from heroctl_core.values.jobs.status import JobStatus
 from tests.harness.node_kinds import real_node_only
 from tests.harness.simulation.agents import SimulatedFleet, open_fleet
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from heroctl_core.base.files import KEPT_COPIES
+from heroctl_core.base.files.safety_copies import KEPT_COPIES
 from heroctl_core.errors import (
     Busy,
     Damaged,

@@ -10,9 +10,9 @@ from heroctl_core.base.codec import pack, pack_canonical
 from heroctl_core.errors import Damaged
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import StoredState, read_stored_state
-from heroctl_core.raft.dumps.writer import write_dump
 from heroctl_core.raft.log.entry_log import RaftLog
 from heroctl_core.raft.members.membership import Configuration, MemberSpec
+from heroctl_core.raft.snapshots.writer import write_dump
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine

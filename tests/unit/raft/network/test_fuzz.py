@@ -37,7 +37,7 @@ world = World(seed=4, voters=3)
 world.run(6.0)
 applied = max(node.core.applied_index for node in world.nodes)
 assert applied > 10, applied
-from heroctl_core.control_plane import ControlPlane
+from heroctl_core.node.control_plane import ControlPlane
 for _ in range(2):  # the second time the log is read back
     with ControlPlane.open(data_dir=sys.argv[2]) as plane:
         plane.jobs.put("web", {"image": "shop/web:1"})

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from heroctl_core.base import forks
+from heroctl_core.base.threads import forks
 from heroctl_core.errors import NodeFault
 from heroctl_core.raft.requests.calls import EngineCallQueue, Wakeup
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from heroctl_core.catalogue.access_control.revocation import convert_to_write_error
 from heroctl_core.errors import ReadOnly
 from heroctl_core.raft.consensus.elections import FIRST_QUORUM_S
 from heroctl_core.raft.interface import AdminOperation, make_read_timeout_error
+from heroctl_core.services.access_control.revocation import convert_to_write_error
 from heroctl_core.state.commands import PutJob
 from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.outcome import Applied

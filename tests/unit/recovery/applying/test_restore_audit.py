@@ -7,7 +7,8 @@ from contextlib import closing
 from pathlib import Path
 
 from heroctl_core.client.local_socket import get_login_name
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.raft.datadir.stored_state import read_stored_state
 from heroctl_core.recovery.facts import RestoreOptions
@@ -26,8 +27,8 @@ def audit_of(path: Path) -> Audit:
 
 def restore_audit_log(archive: Path, path: Path) -> Audit:
     """Restore the archive into `path` and return the resulting audit log."""
-    local = offline.LocalSettings(path, [KEY], node_name="node-1")
-    with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
+    local = LocalSettings(path, [KEY], node_name="node-1")
+    with open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
         opened.execute()
     return audit_of(path)
 
@@ -68,9 +69,9 @@ def test_empty_directory_continues_from_the_archives_head(tmp_path: Path) -> Non
 def test_audit_log_of_another_cluster_is_dropped(tmp_path: Path) -> None:
     archive = StoppedNode(tmp_path / "one").begin().fill().save(tmp_path / "snap.tar.gz")
     node = StoppedNode(tmp_path / "two").begin().fill()
-    local = offline.LocalSettings(node.path, [KEY])
+    local = LocalSettings(node.path, [KEY])
     with open_archive(archive, [KEY]) as opened:
         options = RestoreOptions(confirm_cluster=opened.manifest.header.cluster_id)
-    with offline.open_restore(archive, local, options, probe=lambda _: []) as restore:
+    with open_restore(archive, local, options, probe=lambda _: []) as restore:
         restore.execute()
     assert len(list(audit_of(node.path).iter_newest_first())) == 1

@@ -109,7 +109,7 @@ def test_start_step_names_the_configuration_file_of_the_data_directory(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("heroctl_cli.commands.restore.has_systemd_unit", lambda: False)
+    monkeypatch.setattr("heroctl_cli.commands.snapshot_restore.has_systemd_unit", lambda: False)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HEROCTL_CONFIG", "server.yaml")
     config = tmp_path / "server.yaml"

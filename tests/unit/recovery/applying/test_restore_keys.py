@@ -7,14 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_cli.cluster.local import LocalMachine
+from heroctl_cli.local.this_machine import LocalMachine
 from heroctl_core.base.local_ports import find_free_ports
 from heroctl_core.config.model import Backup, Config, Node, Raft, Secrets
-from heroctl_core.control_plane import ControlPlane
 from heroctl_core.crypto.keys import BackupKey, generate_key_file
 from heroctl_core.errors import NoKey, WrongKey
-from heroctl_core.node.restores import offline
-from heroctl_core.node.restores.offline import LocalSettings
+from heroctl_core.node.control_plane import ControlPlane
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.save import save_offline
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.snapshot.archive import open_archive
 from tests.harness.backups.stopped_nodes import KEY, OTHER_KEY, StoppedNode, job, opened_secret
@@ -29,7 +30,7 @@ def key_file(path: Path, key: BackupKey) -> Path:
 
 
 def restore_archive(archive: Path, local: LocalSettings) -> None:
-    with offline.open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
+    with open_restore(archive, local, RestoreOptions(), probe=lambda _: []) as opened:
         opened.execute()
 
 
@@ -63,7 +64,7 @@ def test_embedded_node_with_secrets_does_not_generate_a_key(tmp_path: Path, arch
 def test_offline_save_asks_for_the_clusters_key(tmp_path: Path) -> None:
     StoppedNode(tmp_path / "source").begin().fill()
     with pytest.raises(NoKey) as caught:
-        offline.save(LocalSettings(tmp_path / "source"), tmp_path / "snap.tar.gz")
+        save_offline(LocalSettings(tmp_path / "source"), tmp_path / "snap.tar.gz")
     assert caught.value.hint == "pass the cluster key file: --key-file FILE"
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from heroctl_core.backup.runs.save import write_view
 from heroctl_core.base.codec import pack, pack_canonical
-from heroctl_core.node.restores.offline import open_restore
+from heroctl_core.node.offline.restore import open_restore
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.source.replay import load_snapshot_for_replay, read_snapshot_fingerprints
 from heroctl_core.snapshot.manifest import ManifestHeader
@@ -36,7 +36,8 @@ PROGRAM = """
 import sys
 from pathlib import Path
 from heroctl_core.crypto.keys import BackupKey
-from heroctl_core.node.restores.offline import LocalSettings, open_restore
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 
 local = LocalSettings(Path(sys.argv[2]), [BackupKey(b"k" * 32)])

@@ -20,8 +20,9 @@ from heroctl_core.errors import (
     UsageError,
     WrongKey,
 )
-from heroctl_core.node.restores import offline
-from heroctl_core.node.restores.offline import LocalSettings
+from heroctl_core.node.offline.restore import open_restore
+from heroctl_core.node.offline.save import save_offline
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.raft.datadir.directory import DataDirectory
 from heroctl_core.recovery.facts import ProbedPeer, RestoreOptions
 from heroctl_core.state.commands import PutSecret
@@ -40,7 +41,7 @@ def test_plan_for_an_empty_directory_is_refused_once_it_is_filled(
     archive: Path, tmp_path: Path
 ) -> None:
     local = LocalSettings(tmp_path / "new", [KEY])
-    with offline.open_restore(archive, local, PLAIN, probe=probe_no_peers, clock=LATER) as opened:
+    with open_restore(archive, local, PLAIN, probe=probe_no_peers, clock=LATER) as opened:
         restore(archive, local)
         before = files_of(local.data_dir)
         with pytest.raises(RecoveryError, match="was empty when the restore was planned"):
@@ -68,9 +69,9 @@ def test_save_refuses_paths_in_a_data_directory_except_backups(
     way.symlink_to(node.path)
     for folder in (node.path, way):
         with pytest.raises(UsageError, match="inside the node's data directory"):
-            offline.save(node.local(), folder / name, overwrite=True)
+            save_offline(node.local(), folder / name, overwrite=True)
     assert files_of(node.path) == before
-    offline.save(node.local(), node.path / "backups" / "mine.tar.gz")
+    save_offline(node.local(), node.path / "backups" / "mine.tar.gz")
 
 
 def test_directory_with_foreign_files_is_left_untouched(archive: Path, tmp_path: Path) -> None:

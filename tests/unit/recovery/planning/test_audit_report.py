@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core.catalogue.records.backup_records import Check, RestoreTest, Verdict
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning import audit_report
 from heroctl_core.recovery.planning.audit_report import (
@@ -18,6 +17,7 @@ from heroctl_core.recovery.planning.audit_report import (
     build_test_report,
     render_report,
 )
+from heroctl_core.services.backup_records.backup_records import Check, RestoreTest, Verdict
 from tests.harness.backups.restores import restore
 from tests.harness.backups.stopped_nodes import StoppedNode, life_after_the_snapshot
 

@@ -10,7 +10,7 @@ import pytest
 from heroctl_cli.backups.restores import print_report
 from heroctl_cli.console.previews import summarize_plan
 from heroctl_core.backup.runs.save import unwrap_keyring
-from heroctl_core.node.restores.offline import LocalSettings
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.planning.plan_json import serialize_plan
 from heroctl_core.state.acl_commands import Bootstrap, DeleteToken, PutPolicy

@@ -14,7 +14,8 @@ from heroctl_core.backup.storage.factory import open_storage
 from heroctl_core.base.codec import unpack
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Storage
 from heroctl_core.errors import UsageError
-from heroctl_core.node.restores import offline
+from heroctl_core.node.offline.restore import open_restore, open_undo
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.recovery.facts import RestoreOptions
 from heroctl_core.recovery.source.stored_ends import find_stored_ends
 from heroctl_core.snapshot.archive import outline
@@ -45,7 +46,7 @@ def read_secrets(node: StoppedNode) -> dict[str, str]:
 
 
 def undo(node: StoppedNode) -> None:
-    with offline.open_undo(node.local(), PLAIN, probe=probe_no_peers, clock=LATER) as opened:
+    with open_undo(node.local(), PLAIN, probe=probe_no_peers, clock=LATER) as opened:
         opened.execute()
 
 
@@ -61,7 +62,7 @@ def upload(archive: Path, far: Storage) -> Path:
     return archive
 
 
-def with_backups(node: StoppedNode, *storages: Storage) -> offline.LocalSettings:
+def with_backups(node: StoppedNode, *storages: Storage) -> LocalSettings:
     backup = Backup(storage=storages)
     config = Config(cluster=Cluster(CLUSTER), node=Node(data_dir=node.path), backup=backup)
     return replace(node.local(), find_ends=lambda: find_stored_ends(config, [KEY]))
@@ -98,7 +99,7 @@ def test_revive_tokens_is_not_taken_for_the_end_of_an_interrupted_restore(
             raise KeyboardInterrupt
 
     node.write(DeleteToken("old"))
-    opening = offline.open_restore(archive, node.local(), PLAIN, probe=probe_no_peers, clock=LATER)
+    opening = open_restore(archive, node.local(), PLAIN, probe=probe_no_peers, clock=LATER)
     with opening as opened, pytest.raises(KeyboardInterrupt):
         opened.execute(kill)
     assert not restore(archive, node.local(), REVIVE).finished

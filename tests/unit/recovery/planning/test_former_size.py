@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_core.catalogue.records.record_types import EXPECTED_FOR_MS, FormerSize
+from heroctl_core.services.backup_records.record_types import EXPECTED_FOR_MS, FormerSize
 
 
 @pytest.mark.parametrize(

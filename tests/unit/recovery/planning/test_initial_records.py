@@ -9,11 +9,11 @@ import pytest
 
 from heroctl_core import ControlPlane, generate_key_file, limits
 from heroctl_core import restore as restore_directory
-from heroctl_core.catalogue.records.declarations import HOLD, MISSED_WRITES
-from heroctl_core.catalogue.records.record_types import MissedWrites
 from heroctl_core.config.model import Backup, Keep
 from heroctl_core.config.retention_policy import RetentionPolicy
 from heroctl_core.recovery.planning.initial_records import limit_seen_revisions
+from heroctl_core.services.backup_records.declarations import HOLD, MISSED_WRITES
+from heroctl_core.services.backup_records.record_types import MissedWrites
 from heroctl_core.snapshot.archive import outline
 from heroctl_core.state.rows import BACKUPS
 from tests.harness.backups.restores import restore

@@ -13,7 +13,7 @@ from heroctl_core.backup.naming.names import build_archive_name, build_segment_n
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.backup.storage.factory import open_segment_storage, open_storage
 from heroctl_core.config.model import Backup, Cluster, Config, Node, Storage
-from heroctl_core.node.restores.offline import LocalSettings
+from heroctl_core.node.offline.settings import LocalSettings
 from heroctl_core.recovery.facts import GENERATION_MAX
 from heroctl_core.recovery.planning.plan import RestorePlan
 from heroctl_core.recovery.planning.revisions import ORIGIN_MS

@@ -13,6 +13,7 @@ from heroctl_core.backup.inventory.catalog import Catalog, read_header
 from heroctl_core.backup.naming.names import build_segment_name
 from heroctl_core.backup.naming.object_metadata import build_archive_record, build_metadata
 from heroctl_core.base.clock import SystemClock, rfc3339
+from heroctl_core.base.recorded_phrases import ENDS_WITH_BEFORE_OPTION
 from heroctl_core.crypto.keys import BackupKey
 from heroctl_core.errors import (
     ObjectMissing,
@@ -22,7 +23,6 @@ from heroctl_core.errors import (
     UsageError,
     WrongKey,
 )
-from heroctl_core.recorded_phrases import ENDS_WITH_BEFORE_OPTION
 from heroctl_core.recovery.source.downloads import Reporter
 from heroctl_core.recovery.source.replay import load_snapshot_for_replay
 from heroctl_core.recovery.source.repository import BackupRepository

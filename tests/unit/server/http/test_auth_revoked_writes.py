@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from heroctl_core import Actor, Denied
-from heroctl_core.catalogue.access_control import revocation
 from heroctl_core.raft.health.freshness import AGE_TOLERANCE_S
 from heroctl_core.server.route import Route
 from heroctl_core.server.routes import ROUTES
+from heroctl_core.services.access_control import revocation
 from tests.harness.in_memory.lagging_node import READ, WEB, copy_state, send_write
 from tests.harness.in_memory.memory_node import MemoryNode, ServedNode
 from tests.harness.raw_http import send_raw

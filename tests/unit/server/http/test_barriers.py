@@ -8,10 +8,10 @@ from concurrent.futures import Future
 
 import pytest
 
-from heroctl_core.catalogue.access_control import allocations
 from heroctl_core.errors import Denied, NoLeader, NotApplied
 from heroctl_core.server.http import barriers
 from heroctl_core.server.http.pool import EventLoopInbox
+from heroctl_core.services.access_control import allocations
 from tests.harness.in_memory.lagging_node import copy_state
 from tests.harness.in_memory.memory_node import ServedNode
 from tests.harness.raw_http import send_raw

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from heroctl_core import Client, ControlPlane, Invalid, Overloaded, TooLarge, limits
-from heroctl_core.catalogue.access_control.authorization import OPERATOR
 from heroctl_core.config.model import Limits
 from heroctl_core.errors import NodeFault
 from heroctl_core.server.http import auth
+from heroctl_core.services.access_control.authorization import OPERATOR
 from tests.harness.in_memory.lagging_node import READ, copy_state
 from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.raw_http import send_raw

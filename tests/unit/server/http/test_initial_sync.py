@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from heroctl_core import ServerSentEvent, limits
-from heroctl_core.catalogue.watching.registry import Watches
 from heroctl_core.errors import (
     CommandRejected,
     EpochChanged,
@@ -20,6 +19,7 @@ from heroctl_core.errors import (
     RightsChanged,
 )
 from heroctl_core.server.http import initial_sync, watching
+from heroctl_core.services.watching.registry import Watches
 from heroctl_core.state import events
 from tests.harness.in_memory.memory_node import ServedNode, serve
 

@@ -1,0 +1,1 @@
+"""Files and directories: atomic writes, locks, mounts, ownership and secret files."""

@@ -1,0 +1,1 @@
+"""Typed extensions: a service's own replicated rows as Python values."""

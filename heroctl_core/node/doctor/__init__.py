@@ -1,0 +1,1 @@
+"""The checks of `heroctl backup doctor`. backup/destination_doctor.py tests one destination."""

@@ -1,0 +1,1 @@
+"""The values through which the scheduler, agents and proxies run jobs."""
