@@ -1,4 +1,4 @@
-"""The checks of `heroctl backup doctor`, which find problems before a backup runs into them.
+"""Check one destination for `heroctl backup doctor`. node/doctor/ has the other checks.
 
 Each destination is exercised with a probe object, which is deleted afterward. Bucket policies,
 lifecycle rules and proxy settings are not interpreted, because they vary too much.

@@ -7,6 +7,7 @@ import os
 from heroctl_core.orchestration.report import MachineReport, ReplicaReport
 from heroctl_core.state.lock_commands import TakeLock
 from heroctl_core.state.names import TASK_LOCK_PREFIX
+from heroctl_core.values.jobs.spec import SPEC_KEYS
 from heroctl_core.values.jobs.status import JobStatus
 
 from ..in_memory.memory_node import MemoryNode, ServedNode
@@ -51,6 +52,8 @@ def seed_failed_rollout(
     for machine, last_error in (("m-1", error), ("m-2", None)):
         node.nodes.put(machine, address="10.0.0.1")
         node.nodes.heartbeat(machine)
-        report = MachineReport(("process",), {name: ReplicaReport(error=last_error)})
+        report = MachineReport(
+            ("process",), {name: ReplicaReport(error=last_error)}, keys=SPEC_KEYS
+        )
         node.nodes.put_status(machine, report.to_json())
     node.settings.put("heroctl/drains/m-2", {})

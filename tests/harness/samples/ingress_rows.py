@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from heroctl_core import ControlPlane
 from heroctl_core.orchestration.report import Endpoint, MachineReport, ReplicaReport
 from heroctl_core.values.jobs.allocation import ALLOCATIONS_PREFIX, Allocation, JobVersion
-from heroctl_core.values.jobs.spec import parse_job_spec
+from heroctl_core.values.jobs.spec import SPEC_KEYS, parse_job_spec
 
 JOB_PORT = 8080
 VERSION = JobVersion(parse_job_spec("job", {"image": "web"}), {})
@@ -46,4 +46,4 @@ def put_claim(cp: ControlPlane, machine: str, address: str, **host_ports: int) -
         job: ReplicaReport(is_ready=True, endpoints=(Endpoint(JOB_PORT, port),))
         for job, port in host_ports.items()
     }
-    cp.nodes.put_status(machine, MachineReport(("process",), jobs).to_json())
+    cp.nodes.put_status(machine, MachineReport(("process",), jobs, keys=SPEC_KEYS).to_json())

@@ -1,8 +1,9 @@
 """Check in a simulated cluster that lock waiters are served in their order of arrival.
 
 Waiters arrive through random nodes while the lock is held. Some are notified, some also park, and
-some poll, as in 0.5.0. One gives up or dies, and a newcomer tries to take the lock at every step.
-Most waiters release the lock immediately, so that the leader invites their successors in advance.
+some poll, as callers of the HTTP API may. One gives up or dies, and a newcomer tries to take the
+lock at every step. Most waiters release the lock immediately, so that the leader invites their
+successors in advance.
 """
 
 from __future__ import annotations
