@@ -78,13 +78,14 @@ def diagnose_pem(data: bytes, expected_label: str) -> str | None:
     if not data.strip():
         return "is empty"
     kinds = [label.decode() for label in _BEGIN.findall(data)]
+    noun = _NOUNS[expected_label]
     if not kinds:
         command = f"openssl {_OPENSSL_COMMANDS[expected_label]} -inform der -in FILE"
-        return f"is not PEM in UTF-8: save it so, or if it is DER, convert it with {command}"
+        return f"is not a PEM {noun}: save it as UTF-8, or if it is DER, convert it with {command}"
     if expected_label == PRIVATE_KEY and b"ENCRYPTED" in data:
         return "has a passphrase, which is not supported: remove it with openssl pkey -in FILE"
     if not any(kind.endswith(expected_label) for kind in kinds):
-        return f"contains a {kinds[0].lower()} instead of a {_NOUNS[expected_label]}"
+        return f"contains a {kinds[0].lower()} instead of a {noun}"
     return None
 
 
