@@ -10,6 +10,7 @@ import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -33,6 +34,12 @@ from tests.harness.hook_node import (
 )
 from tests.harness.polling import DEADLINE_S, wait
 from tests.harness.shop import Shop, fail, list_alerts
+
+
+def imitate_restores_of_another_member(cp: ControlPlane) -> None:
+    """Make a restore neither capture this member's data nor wait until it is loaded."""
+    cp._lifecycle._data = SimpleNamespace(list_markers=dict, wait_after_restore=lambda _: None)
+    cp._lifecycle._capture_service_data = lambda prepared: prepared
 
 
 def test_online_restore_loads_the_copy_and_its_safety_copy_undoes_that():
@@ -353,7 +360,7 @@ def test_serialize_that_a_restore_overtakes_is_not_stored():
         shop.before["serialize"] = lambda: wait(cp.restored_revision)
         saving = pool.submit(save_partly, cp, "late.tar.gz")
         wait(lambda: shop.calls)
-        cp._lifecycle._data = None  # This is how a restore on another member looks.
+        imitate_restores_of_another_member(cp)
         cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
         assert "a restore has overtaken the save" in saving.result()
         wait(lambda: shop.orders == "good")
@@ -430,6 +437,6 @@ def test_engine_wakes_the_threads(monkeypatch):
         shop.add("b")
         thread = cp._wiring.hooks.data._threads["shop"]
         assert thread._compute_wait_s() > DEADLINE_S and not cp._wiring.hooks._is_busy()
-        cp._lifecycle._data = None  # This is how a restore on another member looks.
+        imitate_restores_of_another_member(cp)
         cp.snapshot.restore("a.tar.gz", confirm_cluster="heroctl")
         assert restored.wait(DEADLINE_S) and wait(lambda: shop.orders == "a")
