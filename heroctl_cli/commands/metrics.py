@@ -115,7 +115,7 @@ def _parse_time_option(
     try:
         parse_rfc3339(text)
     except ValueError as error:
-        allowed = "an age such as 30m, 6h or 2d, or a time such as 2027-01-01T00:00:00Z"
+        allowed = "an age such as 30m, 6h or 2d, or a time with a zone, as in 2027-01-01T00:00:00Z"
         raise UsageError(f"invalid --{parameter.name} {text!r}; allowed: {allowed}") from error
     return text
 

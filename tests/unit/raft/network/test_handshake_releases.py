@@ -71,7 +71,8 @@ MEMBER: Final = replace(OLD, member_id="m", boot_nonce="b", name="n2", release=_
 EMPTY: Final = replace(MEMBER, cluster_id="", lineage=(), header={}, has_quorum=False, expect=1)
 REASON: Final = (
     "it runs HeroCtl 0.11.0+checkout, but this node works only with 0.12.0 or newer: "
-    "stop all nodes, upgrade them, and start them again"
+    "go back and upgrade one release at a time, "
+    "or stop all nodes, upgrade them, and start them again"
 )
 
 
