@@ -149,7 +149,7 @@ def test_token_file_is_reread_once_after_a_401(
 
 
 def test_watch_resumes_after_the_last_complete_event(node: Callable[..., ScriptedNode]) -> None:
-    first = b"event: bookmark\nid: 1.1\ndata: {}\n\nevent: delete\nid: 1.2\ndata: "
+    first = b'event: bookmark\nid: 1.1\ndata: {"age_s":0}\n\nevent: delete\nid: 1.2\ndata: '
     event = (
         b'{"cursor":"1.2","revision":2,"action":"delete","kind":"job","name":"a","value":{"name":'
         b'"a","spec":{},"labels":{},"meta":{"version":1,"revision":1,"created_at":"2026-01-01T00:0'
@@ -174,7 +174,7 @@ def encode_deletion(name: str, revision: int, cursor: str) -> bytes:
 def test_watch_that_breaks_inside_a_transaction_delivers_each_change_once(
     node: Callable[..., ScriptedNode],
 ) -> None:
-    start = STREAM + b"event: bookmark\nid: 1.1\ndata: {}\n\n"
+    start = STREAM + b'event: bookmark\nid: 1.1\ndata: {"age_s":0}\n\n'
     events = [
         encode_deletion("a", 2, "1.1"),
         encode_deletion("b", 2, "1.1"),
