@@ -21,9 +21,17 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
-from benchmarks.helpers import catch_up_workload, client_workloads, etcd, etcd_grpc, watch_workload
+from benchmarks.helpers import (
+    catch_up_workload,
+    client_workloads,
+    etcd,
+    etcd_grpc,
+    list_workloads,
+    watch_workload,
+)
 from benchmarks.helpers.baseline import (
     BASELINE_ROUNDS,
     Environment,
@@ -95,6 +103,34 @@ ROWS: Final = {
     ),
     "threads": Row(
         "writes, 64 threads", "writes/s", client_workloads.prepare_writes, 11, at_least=1.3
+    ),
+    "few": Row(
+        "node CPU, a list of 3 rows among 20,000",
+        "ms",
+        partial(list_workloads.prepare_short_lists, 20_000),
+        15,
+        at_most=1,
+    ),
+    "needle": Row(
+        "node CPU, a list of 3 rows among 200,000",
+        "ms",
+        partial(list_workloads.prepare_short_lists, 200_000),
+        15,
+        at_most=1,
+    ),
+    "small": Row(
+        "node CPU, a list of 20,000 small rows",
+        "ms",
+        list_workloads.prepare_small_rows,
+        15,
+        at_most=2,
+    ),
+    "large": Row(
+        "node CPU, a list of 200 rows of 100 kB",
+        "ms",
+        list_workloads.prepare_large_rows,
+        9,
+        at_most=2,
     ),
     "return": Row(
         "a restarted node catches up", "s", catch_up_workload.prepare_catch_up, 3, at_most=2.5

@@ -31,7 +31,7 @@ def open_channel(address: str, *, is_async: bool = False) -> Any:
     connect = grpc.aio.insecure_channel if is_async else grpc.insecure_channel
     # Without the second option, all channels of a process would share one connection.
     options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
-    return connect(address, options=options)
+    return connect(address, options=[*options, ("grpc.max_receive_message_length", -1)])
 
 
 def encode_put(key: str, value: bytes) -> bytes:
@@ -47,6 +47,11 @@ def encode_transaction(rows: Iterable[tuple[str, bytes]]) -> bytes:
 def encode_range(key: str, *, is_stale: bool) -> bytes:
     """Encode a RangeRequest for one key. Its seventh field is `serializable`."""
     return _encode_field(1, key.encode()) + bytes([7 << 3, is_stale])
+
+
+def encode_prefix(prefix: str) -> bytes:
+    """Encode a RangeRequest or a DeleteRangeRequest for the keys that start with `prefix`."""
+    return _encode_field(1, prefix.encode()) + _encode_field(2, prefix.encode() + b"\xff")
 
 
 def encode_watch(key: str) -> bytes:
