@@ -27,6 +27,7 @@ from typing import Final
 from benchmarks.helpers import (
     catch_up_workload,
     client_workloads,
+    delete_workload,
     etcd,
     etcd_grpc,
     list_workloads,
@@ -131,6 +132,13 @@ ROWS: Final = {
         list_workloads.prepare_large_rows,
         9,
         at_most=2,
+    ),
+    "delete": Row(
+        "node CPU, deleting 10,000 rows by prefix",
+        "ms",
+        delete_workload.prepare_deletion,
+        9,
+        at_most=3,
     ),
     "return": Row(
         "a restarted node catches up", "s", catch_up_workload.prepare_catch_up, 3, at_most=2.5

@@ -17,6 +17,9 @@ ENTRY_OVERHEAD_BYTES: Final = 64  # reserved in each entry for its type, time an
 NAME_BYTES: Final = 253
 ACTOR_CHARACTERS: Final = 4096  # for an actor's name and source, which audit records store
 TRANSACTION_OPERATIONS: Final = 500
+# One deletion by prefix. Other writes wait while its rows are hashed and removed.
+PREFIX_ROWS: Final = 10_000
+PREFIX_BYTES: Final = 32 * MIB
 # Locks and backup records may exceed this. No other row is added until the count is below it again,
 # not even in exchange for a deleted one.
 ROWS: Final = 1_000_000
@@ -53,6 +56,7 @@ JOURNAL_BYTES: Final = 64 * MIB  # recent changes that a new leader may have to 
 SPOOL_BYTES: Final = 1024 * MIB  # change segments on disk that are waiting for upload
 SEGMENTS_PER_SNAPSHOT: Final = 10_000  # a restore downloads each segment after its snapshot
 WATCH_QUEUE: Final = 10_000  # events that one watcher has not read yet
+WATCH_BURST: Final = 5 * PREFIX_ROWS  # further unread events, of writes that changed many rows
 INITIAL_SYNCS: Final = 4  # watchers that may run an initial sync at the same time
 
 APPEND_BATCH_BYTES: Final = ENTRY_BYTES  # a follower waits only a few seconds for one message

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from heroctl_core import Client, ServerSentEvent
-from heroctl_core.base.formatting import shell_quote
+from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.base.kinds import KINDS
 from heroctl_core.base.variables import encode_value
 from heroctl_core.client.typed_api import TypedApi
@@ -264,14 +264,31 @@ def print_written_resources(write_results: list[dict[str, Any]]) -> None:
 
 
 def _build_delete_command(kind: str) -> click.Command:
-    @click.command("delete", help=f"Delete one {kind}.")
-    @add_name_argument(kind)
+    has_prefix = kind in ("secret", "setting")
+    summary = f"Delete one {kind}, or all under a prefix." if has_prefix else f"Delete one {kind}."
+
+    @click.command("delete", help=summary)
+    @add_name_argument(kind, required=not has_prefix)
     @click.option(
         "--expect", type=click.IntRange(min=1), help="Delete only if this is the current revision."
     )
     @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
     @connection.add_connection_options
-    def run_delete(addr: str | None, name: str, expect: int | None, *, yes: bool) -> None:
+    def run_delete(
+        addr: str | None,
+        name: str | None,
+        expect: int | None,
+        prefix: str | None = None,
+        *,
+        yes: bool,
+    ) -> None:
+        if prefix is not None:
+            if name is not None or expect is not None:
+                raise UsageError("--prefix cannot be combined with NAME or --expect")
+            _delete_prefix(addr, kind, prefix, yes=yes)
+            return
+        if name is None:
+            raise UsageError("NAME is missing", hint=f"to delete several {kind}s, pass --prefix")
         if kind == "token":
             _warn_if_last_token(addr, name)
         output.confirm(f"delete {kind} {name}?", yes=yes)
@@ -283,7 +300,26 @@ def _build_delete_command(kind: str) -> click.Command:
         result = {"kind": kind, "name": name, **response}
         output.print_result(result, text=lambda: output.print_line(f"{kind} {name}: deleted"))
 
+    if has_prefix:
+        help_text = "Delete every name with this prefix, all or none. Shows the count and asks."
+        run_delete.params.append(click.Option(["--prefix"], help=help_text))
     return run_delete
+
+
+def _delete_prefix(addr: str | None, kind: str, prefix: str, *, yes: bool) -> None:
+    """Delete the rows under a prefix. After a question, these are only the rows that it counted."""
+    query = {"prefix": prefix}
+    with connection.connect(addr) as client:
+        service = client.secrets if kind == "secret" else client.settings
+        if not yes:
+            preview = service._preview_deletion(prefix)
+            query["digest"] = preview["digest"]
+            rows = format_count(preview["count"], kind)
+            output.confirm(f"delete {rows} under {prefix}?", yes=not preview["count"])
+        deleted = service._delete_prefix(query)
+    result = {"kind": kind, "prefix": prefix, "revision": deleted.revision, "count": deleted.count}
+    text = f"deleted {format_count(deleted.count, kind)} under {prefix}"
+    output.print_result(result, text=lambda: output.print_line(text))
 
 
 def _warn_if_last_token(addr: str | None, name: str) -> None:

@@ -9,11 +9,12 @@ from typing import Annotated, Any, Final
 
 from ..base.json_text import diff_fields
 from ..base.kinds import KINDS
-from ..responses.common import PageJson
+from ..responses.common import DeletedJson, DeletionPreviewJson, PageJson
 from ..services.access_control.authorization import Actor
 from ..services.reads import Fields
 from ..services.resources.base import ReadOnlyResource, Resource
 from ..services.resources.jobs import is_missing_replicas
+from ..services.values import invalid_input
 from ..state.commands import Command
 from . import documents
 from .declaration import Document, Handler, operation
@@ -29,6 +30,8 @@ _SYSTEM_FIELDS: Final = ("kind", "name", "meta")
 _SLOW_KINDS: Final = ("lock", "node", "task")
 _SERVICE_GETTERS: Final = {name: attrgetter(".".join(kind.path)) for name, kind in KINDS.items()}
 _Version = Annotated[int | None, integer("the number of an earlier version", 10**12)]
+_Prefix = Annotated[str, Query("the start of the names, which is required and must not be empty")]
+_Digest = Annotated[str | None, Query("delete only if the names still have this digest")]
 _CONTAINS: Final = Query("only names that contain this text, in upper or lower case")
 BEFORE: Final = Query("return the last items before this name instead of the first items")
 
@@ -169,6 +172,38 @@ def declare_delete_route(kind: str, *, is_nonblocking: bool) -> Route:
         return build_write_reply(written)
 
     return delete_resource
+
+
+def declare_prefix_routes(kind: str) -> list[Route]:
+    """Return the routes that preview and perform a deletion by prefix."""
+    path = f"/v1/{kind}-prefix"
+    permission = f"delete on {KINDS[kind].resource}"
+
+    @operation(f"GET {path}", permission=f"list and {permission}", id=f"preview_{kind}_prefix")
+    def preview_deletion(node: ApiNode, actor: Actor, prefix: _Prefix = "") -> DeletionPreviewJson:
+        """Count the resources that a deletion by prefix would delete, or fail as it would."""
+        count, digest = get_service(node, kind)._preview_deletion(prefix, actor)
+        return {"count": count, "digest": digest.hex()}
+
+    @operation(
+        f"DELETE {path}", permission=permission, id=f"delete_{kind}_prefix", retry=Retry.WITH_KEY
+    )
+    def delete_prefix(
+        node: ApiNode,
+        actor: Actor,
+        request_id: bytes | None,
+        prefix: _Prefix = "",
+        digest: _Digest = None,
+    ) -> DeletedJson:
+        """Delete every resource whose name starts with a prefix, at one revision, or none."""
+        try:
+            expected = None if digest is None else bytes.fromhex(digest)
+        except ValueError:
+            raise invalid_input(f"the digest is not one that GET {path} returns") from None
+        deleted = get_service(node, kind)._delete_prefix(prefix, expected, request_id, actor)
+        return {"revision": deleted.revision, "count": deleted.count}
+
+    return [preview_deletion, delete_prefix]
 
 
 def declare_version_routes(kind: str, document: Any) -> list[Route]:

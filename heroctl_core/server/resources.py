@@ -42,6 +42,7 @@ from .resource_routes import (
     BEFORE,
     build_collection_path,
     declare_delete_route,
+    declare_prefix_routes,
     declare_read_routes,
     declare_version_routes,
 )
@@ -172,6 +173,8 @@ def put_setting(node: ResourceServices, name: str, expect: int | None, *, value:
     """Create or update a setting."""
     return node.settings.put_command(name, value, expect=expect)
 
+
+PREFIX_ROUTES: Final = [*declare_prefix_routes("secret"), *declare_prefix_routes("setting")]
 
 _Rules = list[Annotated[Json, ClosedRuleJson]]
 

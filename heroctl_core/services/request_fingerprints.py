@@ -17,7 +17,14 @@ from ..errors import ArchiveError
 from ..state.acl_commands import PutToken
 from ..state.cluster_commands import PutBackupRecord
 from ..state.command_kinds import KINDS
-from ..state.commands import CallExtension, PutKeyring, PutSecret, PutSecretValue, Transaction
+from ..state.commands import (
+    ROW_DELETIONS,
+    CallExtension,
+    PutKeyring,
+    PutSecret,
+    PutSecretValue,
+    Transaction,
+)
 from ..state.envelope import FINGERPRINT_KEY_DIGITS
 from ..state.lock_commands import HoldLock
 
@@ -26,6 +33,7 @@ _DIGEST_DIGITS: Final = 16
 # The fields that may differ in a retry. So may `expect`, which a node often fills in itself.
 _NODE_FIELDS: Final = {
     CallExtension.kind: ("version",),
+    **dict.fromkeys(ROW_DELETIONS, ("digest",)),
     HoldLock.kind: ("lease",),
     PutBackupRecord.kind: PutBackupRecord.__match_args__,
     PutKeyring.kind: ("wrapped",),

@@ -43,6 +43,16 @@ def check_unambiguous(field: str, text: object) -> None:
         raise invalid_input(f"{field} {as_text(text)[:40]!r} {problem}")
 
 
+def check_deletion_prefix(prefix: str) -> None:
+    """Raise UsageError or Invalid unless `prefix` can select the rows of a deletion."""
+    check_type("prefix", prefix, str)
+    if not prefix:
+        raise invalid_input("the prefix is empty, which would delete everything")
+    # A prefix may end anywhere in a name, such as after a slash.
+    if find_name_error(prefix) and (problem := find_name_error(f"{prefix}x")):
+        raise invalid_input(f"no name can start with {quote(prefix)}: it {problem}")
+
+
 def check_new_name(noun: str, name: object) -> None:
     """Raise CommandRejected if `name` is not allowed for a new row."""
     if isinstance(name, str) and name.isascii() and find_name_error(name) is None:

@@ -43,6 +43,7 @@ from ..state.commands import (
     Expectation,
     ExpireMetrics,
     NoteTask,
+    PrefixDeletion,
     PutJobStatus,
     PutNodeStatus,
     Transaction,
@@ -69,11 +70,12 @@ from .access_control.conflict_redaction import (
     redact_outcome,
 )
 from .access_control.grants import PutOrDelete, check_escalation
+from .access_control.prefixes import authorize_prefix_deletion
 from .access_control.revocation import RevocationGuard
 from .access_control.routes import check_route_permissions, convert_to_claims
 from .audit_names import look_up_names
 from .payloads import validate_payloads
-from .reads import F, append_to_docstring, check_type
+from .reads import F, StateReader, append_to_docstring, check_type
 from .write_gate import WriteGate
 
 # The engine times out every write itself, with a more precise error than ours.
@@ -393,15 +395,21 @@ class CommandWriter:
         """
         machine = self._replicator.machine
         try:
+            if isinstance(command, PrefixDeletion):
+                read_view = partial(StateReader(self._replicator).view, "linearizable")
+                return authorize_prefix_deletion(actor, command, read_view)
             check_command_permissions(actor, command, self._find_name_of_token_to_delete(command))
             check_route_permissions(actor, command, machine)
             return check_escalation(actor, command, self._read_acl_row)
         except CommandRejected:
-            if not isinstance(command, PutOrDelete) or not self.has_outcome(request_id, actor):
+            reads_rows = isinstance(command, PutOrDelete | PrefixDeletion)
+            if not reads_rows or not self.has_outcome(request_id, actor):
                 raise
         # The state machine returns a remembered outcome without looking at the command. If it has
         # forgotten the outcome by then, this unchecked command must not be applied.
-        return replace(command, expect=_UNREACHABLE_REVISION)
+        if isinstance(command, PrefixDeletion):
+            return replace(command, digest=b"")
+        return replace(cast("PutOrDelete", command), expect=_UNREACHABLE_REVISION)
 
     def write(
         self, command: Command, actor: Actor, request_id: bytes | str | None = None

@@ -46,8 +46,8 @@ RECORDS_PER_BLOCK: Final = 50
 BYTES_MAX: Final = 3 * limits.AUDIT_BYTES  # two trails and their pending records
 
 # (number, time_ms, revision, actor, source, kind, subject, reason). The subject is a name, or pairs
-# of kind and name for a transaction or a call that changed rows. The reason is None if the command
-# was applied. The fields of AuditNames follow if the command had any.
+# of kind and name for a transaction, or a call or deletion by prefix that changed rows. The reason
+# is None if the command was applied. The fields of AuditNames follow if the command had any.
 Record = Any
 _NAME_SEPARATOR: Final = "\0"
 
@@ -167,7 +167,9 @@ class Audit:
             address, *names = source.split(_NAME_SEPARATOR, 2)
             record = (*record[:4], address, *record[5:], *names)
         trail.pending.append(record)
-        if len(trail.pending) >= RECORDS_PER_BLOCK:
+        # Fifty deletions by prefix in one block could exceed what a Raft snapshot may hold.
+        is_large = kind in c.ROW_DELETIONS and len(changed_rows) > limits.TRANSACTION_OPERATIONS
+        if is_large or len(trail.pending) >= RECORDS_PER_BLOCK:
             trail.pack_pending_records_into_block()
 
     def head(self) -> bytes:
@@ -240,8 +242,11 @@ def apply_audit_only(_rows: StateRows, body: list[Any]) -> None:
     require_text("name", body[0])
 
 
-def list_changed_rows(events: list[Event]) -> list[tuple[int, str]]:
-    """Return the operations that an audit record lists for the changed rows of extensions."""
+def list_changed_rows(kind: int, events: list[Event]) -> list[tuple[int, str]]:
+    """Return the operations that an audit record lists for rows that its command does not name."""
+    if kind in c.ROW_DELETIONS:
+        deletion = c.ROW_DELETIONS[kind].kind
+        return [(deletion, event[2]) for event in events]
     return [
         (DELETE_ROW if is_deleted else PUT_ROW, f"{table}/{key}")
         for _, table, key, _, is_deleted in events

@@ -117,6 +117,17 @@ class Reversion(Command):
     expect: int | None = None
 
 
+@dataclass(frozen=True, slots=True, eq=False, repr=False, unsafe_hash=True)
+class PrefixDeletion(Command):
+    """The base class of commands that delete every row whose name starts with `name`.
+
+    If `digest` is given, the rows must have exactly the names that it was computed from.
+    """
+
+    name: str
+    digest: bytes | None = None
+
+
 class DocumentCommand(Command):
     """The base class of commands that can carry a JSON document as canonical msgpack.
 
@@ -190,6 +201,11 @@ class DeleteSecret(Deletion):
     """Delete a secret."""
 
 
+@command(64, since_schema=12)
+class DeletePrefixOfSecrets(PrefixDeletion):
+    """Delete the secrets under a prefix."""
+
+
 @command(22, "secret", since_schema=4)
 class RevertSecret(Reversion):
     """Revert a secret to an earlier version."""
@@ -218,9 +234,21 @@ class DeleteSetting(Deletion):
     """Delete a setting."""
 
 
+@command(65, since_schema=12)
+class DeletePrefixOfSettings(PrefixDeletion):
+    """Delete the settings under a prefix."""
+
+
 @command(42, "setting", since_schema=8)
 class RevertSetting(Reversion):
     """Revert a setting to an earlier version."""
+
+
+# For the kind of each deletion by prefix, the command that deletes one of its rows.
+ROW_DELETIONS: Final[dict[int, type[Deletion]]] = {
+    DeletePrefixOfSecrets.kind: DeleteSecret,
+    DeletePrefixOfSettings.kind: DeleteSetting,
+}
 
 
 @command(43, "task", since_schema=8)

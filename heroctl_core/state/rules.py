@@ -36,6 +36,7 @@ from .commands import EXPECT
 from .compatibility import is_command_kind_in_version, is_expectation_table_in_version
 from .extension_rules import commit_effects, restore_row
 from .old_logs import call_extension
+from .prefixes import delete_prefix
 from .rows import (
     BACKUPS,
     RuleViolation,
@@ -304,6 +305,8 @@ _RULES: Final[dict[type[c.Command], Rule]] = {
     **_ROW_RULES,
     c.ClaimIngress: ingress.claim_ingress,
     c.PutSecretValue: secrets.put_secret_value,
+    c.DeletePrefixOfSecrets: partial(delete_prefix, KINDS["secret"]),
+    c.DeletePrefixOfSettings: partial(delete_prefix, KINDS["setting"]),
     grants.PutPolicy: acl.put_policy,
     grants.DeletePolicy: _build_acl_delete_handler("policy"),
     grants.PutToken: acl.put_token,

@@ -4,16 +4,34 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...base.hidden_values import HiddenBytes, HiddenDict, hide
 from ...base.quoting import as_text
-from ...services.values import check_name, invalid_input, validate_labels, validate_text_map
-from ...values.rows import IngressRoute, Job, Node, Secret, Setting, Written, unwrap_setting
-from ...values.value import D
+from ...services.values import (
+    check_deletion_prefix,
+    check_name,
+    invalid_input,
+    validate_labels,
+    validate_text_map,
+)
+from ...values.rows import (
+    Deleted,
+    IngressRoute,
+    Job,
+    Node,
+    Secret,
+    Setting,
+    Written,
+    unwrap_setting,
+)
+from ...values.value import D, V
 from ..documents import Part, to_plain_json
 from ..wire import build_path
 from .resources import Consistency, RemoteResource, RemoteVersionedResource
+
+if TYPE_CHECKING:
+    from ...responses.common import DeletionPreviewJson
 
 
 class Jobs(RemoteVersionedResource[Job]):
@@ -110,7 +128,50 @@ class Jobs(RemoteVersionedResource[Job]):
         return await self._send_write("PUT", path, body=body, request_id=request_id)
 
 
-class Secrets(RemoteVersionedResource[Secret]):
+class RemotePrefixDeletable(RemoteVersionedResource[V]):
+    """A resource type whose rows can be deleted by prefix."""
+
+    async def delete_prefix(self, prefix: str, *, request_id: bytes | str | None = None) -> Deleted:
+        """Delete every resource whose name starts with `prefix`, at one revision, or none.
+
+        The prefix is plain text, so `app` also matches `apple`. One that matches nothing is not an
+        error. The caller must be allowed to delete each of the rows.
+
+        Args:
+            prefix: The start of the names. It must not be empty.
+            request_id: An idempotency key. Reuse it when you retry the write.
+
+        Returns:
+            The revision of the write, and the number of deleted rows.
+
+        Raises:
+            TooLarge: More than 10,000 rows or 32 MiB match.
+            Conflict: The caller may delete only some names under the prefix, and rows were added or
+                removed there while its permissions were checked. Call it again with a new id.
+            CommandRejected: The write was refused, as Denied or Invalid.
+            NotApplied: The write had no effect. It is safe to retry.
+            OutcomeUnknown: The write may have been applied. Retry with the same `request_id`.
+            Unreachable: No node responded.
+        """
+        check_deletion_prefix(prefix)
+        return await self._delete_prefix({"prefix": prefix}, request_id)
+
+    async def _preview_deletion(self, prefix: str) -> DeletionPreviewJson:
+        """Return the number of rows under a prefix, and the digest of their names."""
+        preview: DeletionPreviewJson = await self._fetch_body(
+            f"/v1/{self._noun}-prefix", prefix=prefix
+        )
+        return preview
+
+    async def _delete_prefix(
+        self, query: Mapping[str, str], request_id: bytes | str | None = None
+    ) -> Deleted:
+        path = f"/v1/{self._noun}-prefix"
+        body = await self._send_request("DELETE", path, query=query, request_id=request_id)
+        return Deleted(body["revision"], body["count"])
+
+
+class Secrets(RemotePrefixDeletable[Secret]):
     """Encrypted secrets: put, get, list and delete them. Lists omit the values."""
 
     _noun = "secret"
@@ -189,7 +250,7 @@ class Secrets(RemoteVersionedResource[Secret]):
         return self._build_put(name, document, expect)
 
 
-class Settings(RemoteVersionedResource[Setting]):
+class Settings(RemotePrefixDeletable[Setting]):
     """Configuration values: put, get, list and delete them."""
 
     _noun = "setting"

@@ -16,7 +16,14 @@ from ...base.hidden_values import HiddenBytes, hide
 from ...base.quoting import as_text
 from ...crypto.sealed import Keyring
 from ...errors import ArchiveError, CommandRejected, Denied, ReadOnly
-from ...state.commands import Command, DeleteSecret, PutSecret, PutSecretValue, RevertSecret
+from ...state.commands import (
+    Command,
+    DeletePrefixOfSecrets,
+    DeleteSecret,
+    PutSecret,
+    PutSecretValue,
+    RevertSecret,
+)
 from ...values.rows import Secret as Secret
 from ...values.rows import Written
 from ..access_control.authorization import OPERATOR, Actor, check_permission
@@ -29,13 +36,15 @@ from ..values import (
     validate_text_map,
 )
 from ..writes import CommandWriter, document_write
-from .versions import Versioned, find_version
+from .prefixes import PrefixDeletable
+from .versions import find_version
 
 
-class Secrets(Versioned[Secret], kind="secret"):
+class Secrets(PrefixDeletable[Secret], kind="secret"):
     """Encrypted secrets: put, get, list and delete them. Lists omit the values. Thread-safe."""
 
     _deletion = DeleteSecret
+    _prefix_deletion = DeletePrefixOfSecrets
     _value = Secret
     _reversion = RevertSecret
 

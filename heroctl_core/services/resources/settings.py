@@ -5,7 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from ...base.quoting import as_text
-from ...state.commands import Command, DeleteSetting, PutSetting, RevertSetting
+from ...state.commands import (
+    Command,
+    DeletePrefixOfSettings,
+    DeleteSetting,
+    PutSetting,
+    RevertSetting,
+)
 from ...values.rows import Setting, Written, unwrap_setting
 from ...values.value import D, build_row_value
 from ..access_control.authorization import OPERATOR, Actor
@@ -13,13 +19,14 @@ from ..access_control.command_permissions import check_write_permission
 from ..reads import Consistency, Fields, document_read
 from ..values import check_new_name, decode_stored_field, encode_json, validate_expected_revision
 from ..writes import document_write
-from .versions import Versioned
+from .prefixes import PrefixDeletable
 
 
-class Settings(Versioned[Setting], kind="setting"):
+class Settings(PrefixDeletable[Setting], kind="setting"):
     """Configuration values: put, get, list and delete them. Thread-safe."""
 
     _deletion = DeleteSetting
+    _prefix_deletion = DeletePrefixOfSettings
     _value = Setting
     _reversion = RevertSetting
 

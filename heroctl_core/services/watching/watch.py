@@ -66,6 +66,7 @@ class Watch:
         # Each event with the revision that counts as seen once it has been read.
         self._queue: deque[tuple[Event, int]] = deque()
         self._capacity = limits.WATCH_QUEUE
+        self._burst_capacity = 0  # This is added to the capacity until the queue is empty again.
         self._is_ready = False
         self._ready: threading.Event | None = None  # Only a consumer that blocks pays for it.
         self._error: HeroctlError | None = None
@@ -219,9 +220,16 @@ class Watch:
         """Whether the watch belongs to the operator, so that no permission filter applies."""
         return self.actor.operator
 
-    def has_room(self, count: int) -> bool:
-        """Return whether the queue has room for `count` more changes."""
-        return len(self._queue) + count <= self._capacity
+    def make_room(self, count: int) -> bool:
+        """Return whether the queue can take the `count` changes of one revision.
+
+        A deletion by prefix would fill the queue of even the fastest consumer, so it gets more.
+        """
+        if not self._queue:
+            self._burst_capacity = 0
+        if count > limits.TRANSACTION_OPERATIONS:
+            self._burst_capacity = min(self._burst_capacity + count, limits.WATCH_BURST)
+        return len(self._queue) + count <= self._capacity + self._burst_capacity
 
     def end(self, error: HeroctlError) -> None:
         """End the watch with `error`, which the consumer receives after the queued changes."""

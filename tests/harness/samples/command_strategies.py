@@ -146,6 +146,8 @@ BODIES[63] = st.tuples(
     st.binary(max_size=3),
     st.sampled_from([None, b"", bytes(16)]),
 )
+prefixes = names | st.just("team/")
+BODIES[64] = BODIES[65] = st.tuples(prefixes, st.sampled_from([None, None, b""]))
 junk = st.recursive(
     st.none()
     | st.booleans()

@@ -53,3 +53,4 @@ BODIES: dict[str, Any] = {
 QUERIES = {"/v1/acl/can": "?token=x&action=read&resource=job&name=x"}
 QUERIES["/v1/acl/who"] = "?action=read&resource=job&name=x"
 QUERIES["/v1/lock-leases/NAME"] = f"?lease={'00' * 16}"
+QUERIES["/v1/secret-prefix"] = QUERIES["/v1/setting-prefix"] = "?prefix=x"

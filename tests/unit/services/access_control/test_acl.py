@@ -42,6 +42,8 @@ from heroctl_core.state.commands import (
     DeleteJob,
     DeleteMetrics,
     DeleteNode,
+    DeletePrefixOfSecrets,
+    DeletePrefixOfSettings,
     DeleteSecret,
     DeleteSetting,
     DeleteTask,
@@ -178,8 +180,9 @@ COMMANDS: list[tuple[Command, str, str, str]] = [
 def test_every_command_kind_has_a_permission_case() -> None:
     built_by_nodes = {ClaimIngress, CommitEffects, StageChanges}
     needs_two = {RestoreRow}  # See tests/unit/server/test_row_operations.py.
+    by_prefix = {DeletePrefixOfSecrets, DeletePrefixOfSettings}  # See resources/test_prefixes.py.
     covered = {type(command) for command, *_ in COMMANDS}
-    assert covered == set(KINDS.values()) - built_by_nodes - needs_two
+    assert covered == set(KINDS.values()) - built_by_nodes - needs_two - by_prefix
 
 
 def test_submit_refuses_ready_made_effects_even_from_the_operator(catalogue: Catalogue) -> None:
