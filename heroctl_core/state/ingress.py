@@ -12,7 +12,15 @@ from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any, Final
 
-from .rows import RuleViolation, StateRows, check_name, decode_row, quote_field, require_text
+from .rows import (
+    Referrers,
+    RuleViolation,
+    StateRows,
+    check_name,
+    decode_row,
+    quote_field,
+    require_text,
+)
 
 SPEC_FIELDS: Final = frozenset({"host", "job", "path", "port", "tls"})
 _HOST_V1: Final = re.compile(r"(\*\.)?[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?|\*")
@@ -48,7 +56,7 @@ def put_ingress(rows: StateRows, body: list[Any]) -> None:
     rows.put("ingress", name, rows.encode_row(old, spec))
     if old is not None:
         _remove_route_from_indexes(rows, name, old)
-    _index_route_by_job_and_location(rows, name, spec)
+    _add_route_to_indexes(rows, name, spec)
 
 
 def claim_ingress(rows: StateRows, body: list[Any]) -> None:
@@ -63,10 +71,8 @@ def claim_ingress(rows: StateRows, body: list[Any]) -> None:
         if type(globs) is not list or any(type(glob) is not str for glob in globs):
             raise RuleViolation("invalid", f"ingress {name}: name patterns must be a list of text")
     if is_claim(rows.get_row("ingress", name, None) or {}, spec):
-        for location, keys in rows.location_references.keys.items():
-            if hosts_overlap(spec["host"], location.partition("/")[0].lower()) and not all(
-                _matches_any(key, allowed) and not _matches_any(key, denied) for key in keys
-            ):
+        for key in list_routes_of_host(rows, spec["host"]):
+            if not _matches_any(key, allowed) or _matches_any(key, denied):
                 raise RuleViolation("denied", f"cannot {describe_claim(name, spec['host'])}")
     put_ingress(rows, [name, spec, expect])
 
@@ -76,12 +82,24 @@ def is_claim(old: dict[str, Any], spec: dict[str, Any]) -> bool:
     return any(old.get(key) != spec[key] for key in ("host", "path", "job"))
 
 
-def hosts_overlap(first: str, second: str) -> bool:
-    """Return whether some request matches both hosts, which may be wildcards."""
-    if "*" not in first and "*" not in second:  # Each claim compares its host with every route's.
-        return first == second
-    pairs = ((first, second), (second, first))
-    return any(pattern in ("*", host, f"*.{host.partition('.')[2]}") for pattern, host in pairs)
+def list_routes_of_host(rows: StateRows, host: str) -> list[str]:
+    """Return the routes that match some request for `host`. Their hosts and it may be wildcards.
+
+    Any thread may call this, but it then also sees the changes of an unfinished command.
+    """
+    index = rows.host_references.keys
+    hosts = list(index) if host == "*" else ["*", host, f"*{_format_parent_domain(host)}"]
+    if host.startswith("*."):
+        hosts.append(_format_parent_domain(host))
+    names: dict[str, None] = {}
+    for each in hosts:
+        names.update(index.get(each, {}))
+    return list(names)
+
+
+def _format_parent_domain(host: str) -> str:
+    """Return a host without its first label, such as .example.org. No host has this form."""
+    return f".{host.partition('.')[2]}"
 
 
 def describe_claim(name: str, host: str) -> str:
@@ -106,20 +124,29 @@ def delete_ingress(rows: StateRows, body: list[Any]) -> None:
 
 
 def rebuild_references(rows: StateRows) -> None:
-    """Recount the routes for each job and location after a bulk load of rows."""
+    """Recount the routes for each job, location and host after a bulk load of rows."""
+    rows.job_references = Referrers()
+    rows.location_references = Referrers()
+    rows.host_references = Referrers()
     for part in rows.tables["ingress"].parts:
         for key, row in part.items():
-            _index_route_by_job_and_location(rows, key, decode_row("ingress", key, row))
+            _add_route_to_indexes(rows, key, decode_row("ingress", key, row))
 
 
-def _index_route_by_job_and_location(rows: StateRows, name: str, route: dict[str, Any]) -> None:
+def _add_route_to_indexes(rows: StateRows, name: str, route: dict[str, Any]) -> None:
     rows.job_references.link(route["job"], name)
     rows.location_references.link(_format_host_and_path(route), name)
+    host = route["host"].lower()
+    rows.host_references.link(host, name)
+    rows.host_references.link(_format_parent_domain(host), name)
 
 
 def _remove_route_from_indexes(rows: StateRows, name: str, route: dict[str, Any]) -> None:
     rows.job_references.unlink(route["job"], name)
     rows.location_references.unlink(_format_host_and_path(route), name)
+    host = route["host"].lower()
+    rows.host_references.unlink(host, name)
+    rows.host_references.unlink(_format_parent_domain(host), name)
 
 
 def _format_host_and_path(route: dict[str, Any]) -> str:

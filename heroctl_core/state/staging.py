@@ -30,7 +30,6 @@ from .rows import (
     BACKUPS,
     KINDS,
     NOT_ARCHIVED,
-    Referrers,
     RuleViolation,
     StateRows,
     check_extension_not_downgraded,
@@ -123,8 +122,6 @@ def commit_restore(rows: StateRows, body: list[Any]) -> None:
             table.version = versions.get(kind, 0)
             rows.tables[kind] = table
     rows.recount_totals()
-    rows.job_references = Referrers()
-    rows.location_references = Referrers()
     ingress.rebuild_references(rows)
     acl.rebuild_references(rows)
     metrics.rebuild_series_blocks(rows)

@@ -147,6 +147,7 @@ def test_online_restore_replaces_rows_and_references(
     assert target.size_bytes == loaded.size_bytes
     assert target.administrators == loaded.administrators
     assert target._rows.series_blocks == loaded._rows.series_blocks
+    assert target._rows.host_references.keys == loaded._rows.host_references.keys
     for name in ("job_references", "location_references", "acl_references", "grant_sets"):
         assert getattr(target._rows, name).counts == getattr(loaded._rows, name).counts
 

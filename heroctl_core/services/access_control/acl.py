@@ -259,8 +259,9 @@ class Acl(Service):
             policy = self.get_policy(ANONYMOUS, consistency=consistency, actor=actor)
             return self._decide(Actor(ANONYMOUS, (policy,)), action, resource, name)
         stored_token = self.get_token(token, consistency=consistency, actor=actor)
-        decision = self._evaluate_token_permission(stored_token, action, resource, name)
-        return _redact_decision(decision, actor)
+        if stored_token.expires_ms is not None and self._time_ms() >= stored_token.expires_ms:
+            return Decision(allowed=False, expired=True)
+        return _redact_decision(self._evaluate_grants(stored_token, action, resource, name), actor)
 
     @document_read
     def who(
@@ -290,13 +291,19 @@ class Acl(Service):
         if not actor.operator and not actor.may_some("read", "acl"):
             raise actor.build_denial("read acl")
         decisions = {}
-        for stored_token in self.list_tokens(consistency=consistency, actor=actor):
-            if actor.may("read", "acl", stored_token.name):
-                # A token with too many rules, or one that was just deleted, may do nothing.
-                with suppress(CommandRejected):
-                    decisions[stored_token.name] = self._evaluate_token_permission(
-                        stored_token, action, resource, name
-                    )
+        by_grants: dict[object, Decision] = {}  # Thousands of tokens usually share a few grants.
+        now_ms = self._time_ms()
+        for token in self.list_tokens(consistency=consistency, actor=actor):
+            is_expired = token.expires_ms is not None and now_ms >= token.expires_ms
+            if is_expired or not actor.may("read", "acl", token.name):
+                continue
+            grants = token.policies, token.roles
+            if grants not in by_grants:
+                try:
+                    by_grants[grants] = self._evaluate_grants(token, action, resource, name)
+                except CommandRejected:  # It has too many rules, or was just deleted.
+                    by_grants[grants] = Decision(allowed=False)
+            decisions[token.name] = by_grants[grants]
         if (anonymous_actor := self.anonymous()) is not None and actor.may(
             "read", "acl", ANONYMOUS
         ):
@@ -337,11 +344,8 @@ class Acl(Service):
                 actors.append(Actor(token.name, tuple(self._collect_token_policies(grants))))
         return actors
 
-    def _evaluate_token_permission(
-        self, token: Token, action: str, resource: str, name: str
-    ) -> Decision:
-        if token.expires_ms is not None and self._time_ms() >= token.expires_ms:
-            return Decision(allowed=False, expired=True)
+    def _evaluate_grants(self, token: Token, action: str, resource: str, name: str) -> Decision:
+        """Evaluate the policies and roles of a token, whether or not it has expired."""
         by_role = {role: self._read_role(role)["policies"] for role in token.roles}
         policies = self._collect_token_policies({"policies": token.policies, "roles": token.roles})
         decision = self._decide(Actor(token.name, tuple(policies)), action, resource, name)

@@ -11,7 +11,7 @@ from typing import Any, Final
 from ...base.codec import unpack
 from ...state.command_kinds import from_operation, to_operation
 from ...state.commands import ClaimIngress, Command, PutIngress, Transaction
-from ...state.ingress import describe_claim, hosts_overlap, is_claim
+from ...state.ingress import describe_claim, is_claim
 from ...state.machine import StateMachine
 from ...values.permissions import Rule
 from .authorization import Actor
@@ -25,11 +25,6 @@ def check_route_permissions(actor: Actor, command: Command, machine: StateMachin
     puts = list(_iter_route_puts(command))
     if not puts or find_excess_rule(actor, _WRITE_ALL_ROUTES) is None:
         return
-    foreign_hosts = {
-        unpack(row)["host"].lower()
-        for name, row in machine.copy_rows("ingress").items()
-        if not actor.may("write", "ingress", name)
-    }
     for put in puts:
         row = machine.get("ingress", put.name)
         job = put.spec["job"]
@@ -38,8 +33,10 @@ def check_route_permissions(actor: Actor, command: Command, machine: StateMachin
         is_changed = is_claim(old, put.spec) or old["port"] != put.spec["port"]
         if is_changed and not actor.may("write", "job", job):
             raise actor.build_denial(f"write ingress {put.name}: that needs write on job {job}")
-        is_shared = is_claim(old, put.spec) and any(hosts_overlap(host, h) for h in foreign_hosts)
-        if is_shared and not actor.may("write", "ingress", f"host:{host}"):
+        if not is_claim(old, put.spec) or actor.may("write", "ingress", f"host:{host}"):
+            continue
+        names = machine._list_routes_of_host(host)
+        if any(not actor.may("write", "ingress", n) and machine.get("ingress", n) for n in names):
             raise actor.build_denial(describe_claim(put.name, host))
 
 

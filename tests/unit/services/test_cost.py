@@ -219,3 +219,35 @@ def test_a_conflict_with_a_route_does_not_scan_all_routes(catalogue: Catalogue) 
     for number in range(300):
         catalogue.ingress.put(f"r{number}", host=f"h{number}.example.org", job="other", port=80)
     assert count_calls(conflict) < 2 * alone
+
+
+def test_route_of_a_team_does_not_visit_the_routes_of_other_hosts(catalogue: Catalogue) -> None:
+    team = actor(Rule("ingress", "shop-*", ("write",)), Rule("job", "*", ("write",)))
+    catalogue.jobs.put("web", {})
+
+    def put_route(name: str, caller: Actor = team) -> None:
+        catalogue.ingress.put(name, host=f"{name}.example.org", job="web", port=80, actor=caller)
+
+    put_route("shop-a")
+    alone = count_calls(partial(put_route, "shop-b"))
+    for number in range(200):
+        put_route(f"other-{number}", OPERATOR)
+    assert count_calls(partial(put_route, "shop-c")) < alone + 100
+
+
+def test_who_evaluates_the_same_grants_once(
+    catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    catalogue.acl.put_policy("readers", [Rule("job", "*", ("read",))])
+    for number in range(5):
+        catalogue.acl.put_token(f"reader-{number}", ["readers"])
+    evaluated = []
+    decide = Actor.decide
+
+    def record_evaluation(self: Actor, *question: str) -> object:
+        evaluated.append(self.name)
+        return decide(self, *question)
+
+    monkeypatch.setattr(Actor, "decide", record_evaluation)
+    assert len(catalogue.acl.who("read", "job", "web")) == 5
+    assert len(evaluated) == 1

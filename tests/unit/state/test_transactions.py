@@ -59,6 +59,7 @@ class Machine:
             dict(rows.location_references.counts),
             {job: set(routes) for job, routes in rows.job_references.keys.items()},
             {location: set(routes) for location, routes in rows.location_references.keys.items()},
+            {host: set(routes) for host, routes in rows.host_references.keys.items()},
             dict(rows.acl_references.counts),
             len(self.state.history),
         )
