@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Sequence
-from itertools import accumulate, takewhile
+from functools import lru_cache
+from itertools import accumulate, repeat, takewhile
 from typing import Final
 
 NO_VALUE: Final = "-"
@@ -13,6 +14,9 @@ _GAP: Final = "  "
 _MIN_COLUMN_WIDTHS: Final = (8, 4)
 _UNTRUNCATABLE_CELL: Final = re.compile(r"[-+]?[0-9][0-9T:.+-]{0,24}Z?( [a-zA-Z]+)?")
 _ALIGNED_WIDTH_MAX: Final = 1000  # One huge cell must not pad every other row to its width.
+# Longer text fits no column, so it is not measured. This leaves room for combining characters.
+_MEASURED_LENGTH_MAX: Final = 4 * _ALIGNED_WIDTH_MAX
+_PRINTABLE_ASCII: Final = bytes(range(0x20, 0x7F))
 _ELLIPSIS: Final = "…"
 
 Row = Sequence[str]
@@ -35,30 +39,27 @@ class TableLayout:
 
     def format_rows(self, rows: Sequence[Row]) -> list[str]:
         """Format a batch of rows as lines, preceded by the headings in the first batch."""
-        rows = [self._headings, *rows]
+        columns: list[Row] = list(zip(self._headings, *rows, strict=True))
+        cell_widths = [list(map(_measure_display_width, column)) for column in columns]
         is_first = not self._columns
         if is_first:
             self._columns = range(len(self._headings))
-            if self._measure_excess_line_width(_measure_column_widths(rows)) > 0:
-                self._columns = _find_nonempty_columns(rows)
-        rows = [[row[column] for column in self._columns] for row in rows]
-        widths = _measure_column_widths(rows)
+            if self._measure_excess_line_width(_find_column_widths(cell_widths)) > 0:
+                self._columns = _find_nonempty_columns(columns)
+        columns = [columns[number] for number in self._columns]
+        cell_widths = [cell_widths[number] for number in self._columns]
+        widths = _find_column_widths(cell_widths)
         self._widths = [max(pair) for pair in zip(widths, self._widths or widths, strict=True)]
         if self._measure_excess_line_width(self._widths) > 0:
             self._shrink_columns(
-                [
-                    n
-                    for n, column in enumerate(zip(*rows, strict=True))
-                    if _is_truncatable_column(column)
-                ]
+                [n for n, column in enumerate(columns) if _is_truncatable_column(column)]
             )
         fit = _pad_cell if self._width is None else _pad_or_truncate_cell
-        return [
-            _GAP.join(
-                fit(cell, cell_width) for cell, cell_width in zip(row, self._widths, strict=True)
-            ).rstrip()
-            for row in rows[not is_first :]
+        fitted = [
+            map(fit, column, measured, repeat(width))
+            for column, measured, width in zip(columns, cell_widths, self._widths, strict=True)
         ]
+        return [_GAP.join(row).rstrip() for row in zip(*fitted, strict=True)][not is_first :]
 
     def _measure_excess_line_width(self, widths: Sequence[int]) -> int:
         """Return by how much a line with these column widths exceeds the maximum width."""
@@ -81,17 +82,14 @@ class TableLayout:
         self._widths = widths
 
 
-def _measure_column_widths(rows: Sequence[Row]) -> list[int]:
-    return [
-        min(max(map(_measure_display_width, column)), _ALIGNED_WIDTH_MAX)
-        for column in zip(*rows, strict=True)
-    ]
+def _find_column_widths(cell_widths: Sequence[Sequence[int]]) -> list[int]:
+    return [min(max(column), _ALIGNED_WIDTH_MAX) for column in cell_widths]
 
 
-def _find_nonempty_columns(rows: Sequence[Row]) -> Sequence[int]:
+def _find_nonempty_columns(columns: Sequence[Row]) -> Sequence[int]:
     return [
         number
-        for number, column in enumerate(zip(*rows, strict=True))
+        for number, column in enumerate(columns)
         if number == 0 or any(cell != NO_VALUE for cell in column[1:])
     ]
 
@@ -104,30 +102,40 @@ def _is_truncatable_column(column: Row) -> bool:
     return any(cell != NO_VALUE and not _UNTRUNCATABLE_CELL.fullmatch(cell) for cell in column[1:])
 
 
-def _pad_cell(cell: str, cell_width: int) -> str:
-    return cell + " " * (cell_width - _measure_display_width(cell))
+def _pad_cell(cell: str, cell_width: int, column_width: int) -> str:
+    return cell + " " * (column_width - cell_width)
 
 
-def _pad_or_truncate_cell(cell: str, cell_width: int) -> str:
-    """Pad or truncate a cell to exactly `cell_width` terminal columns.
+def _pad_or_truncate_cell(cell: str, cell_width: int, column_width: int) -> str:
+    """Pad or truncate a cell to exactly `column_width` terminal columns.
 
     Paths and image names keep their end, which is the more informative part.
     """
-    if _measure_display_width(cell) <= cell_width:
-        return _pad_cell(cell, cell_width)
-    keeps_end = "/" in cell
-    widths = accumulate(map(_measure_display_width, reversed(cell) if keeps_end else cell))
-    count = sum(1 for _ in takewhile(lambda width: width < cell_width, widths))
-    return _pad_cell(
-        _ELLIPSIS + cell[len(cell) - count :] if keeps_end else cell[:count] + _ELLIPSIS, cell_width
-    )
+    if cell_width > column_width:
+        keeps_end = "/" in cell
+        widths = accumulate(map(_measure_character, reversed(cell) if keeps_end else cell))
+        count = len(list(takewhile(column_width.__gt__, widths)))
+        cell = _ELLIPSIS + cell[len(cell) - count :] if keeps_end else cell[:count] + _ELLIPSIS
+        cell_width = _measure_display_width(cell)
+    return _pad_cell(cell, cell_width, column_width)
+
+
+def drop_printable_ascii(text: str) -> str:
+    """Return the other characters of `text`. This is much faster than examining each."""
+    encoded = text.encode(errors="surrogatepass")
+    return encoded.translate(None, _PRINTABLE_ASCII).decode(errors="surrogatepass")
 
 
 def _measure_display_width(text: str) -> int:
     """Return the display width of `text`, counting wide characters as 2 and combining as 0."""
-    if text.isascii():
+    if text.isascii() or len(text) > _MEASURED_LENGTH_MAX:
         return len(text)
-    return sum(
-        0 if unicodedata.combining(c) else 2 if unicodedata.east_asian_width(c) in "WF" else 1
-        for c in text
-    )
+    others = drop_printable_ascii(text)
+    return len(text) - len(others) + sum(map(_measure_character, others))
+
+
+@lru_cache(maxsize=16384)
+def _measure_character(character: str) -> int:
+    if unicodedata.combining(character):
+        return 0
+    return 2 if unicodedata.east_asian_width(character) in "WF" else 1
