@@ -194,7 +194,7 @@ def find_socket_paths(data_dir: Path | None = None) -> Iterator[Path]:
     An explicit data directory or config file selects only that node. A command must never reach a
     different cluster because the intended one is down.
     """
-    from ..config.model import DEFAULT_CONFIG_FILE, DEFAULT_DATA_DIR, RUN_SOCKET, SOCKET_NAME
+    from ..config.socket_path import DEFAULT_CONFIG_FILE, DEFAULT_DATA_DIR, RUN_SOCKET, SOCKET_NAME
 
     directory = data_dir or _read_path_from_env("HEROCTL_DATA_DIR")
     config_path = _read_path_from_env("HEROCTL_CONFIG")
@@ -247,6 +247,10 @@ def _read_path_from_env(variable: str) -> Path | None:
 
 
 def _load_socket_path_from_config(path: Path) -> Path:
+    from ..config.socket_path import scan_socket_path
+
+    if socket_path := scan_socket_path(path):
+        return socket_path
     from ..config.load import load_socket_path
 
     return load_socket_path(path)

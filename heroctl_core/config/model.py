@@ -28,7 +28,6 @@ from .backup_blocks import (
     Storage,
 )
 from .node_blocks import (
-    DEFAULT_DATA_DIR,
     ELECTION_TIMEOUT_MS,
     RAFT_PORT,
     Api,
@@ -41,16 +40,19 @@ from .node_blocks import (
     Tls,
 )
 from .options import option
+from .socket_path import (
+    DEFAULT_CONFIG_FILE,
+    DEFAULT_DATA_DIR,
+    RUN_SOCKET,
+    SOCKET_NAME,
+    choose_socket_path,
+)
 
 __all__ = [
-    "API_PORT", "DEFAULT_DATA_DIR", "RAFT_PORT", "AlertChannel", "Api", "Backup", "Cluster",
-    "Config", "Continuous", "Drill", "Keep", "Limits", "Log", "NamedCluster", "Node", "Raft",
-    "RestoreTest", "Secret", "Secrets", "Storage", "Tls",
+    "API_PORT", "DEFAULT_CONFIG_FILE", "DEFAULT_DATA_DIR", "RAFT_PORT", "RUN_SOCKET", "SOCKET_NAME",
+    "AlertChannel", "Api", "Backup", "Cluster", "Config", "Continuous", "Drill", "Keep", "Limits",
+    "Log", "NamedCluster", "Node", "Raft", "RestoreTest", "Secret", "Secrets", "Storage", "Tls",
 ]  # fmt: skip
-
-DEFAULT_CONFIG_FILE: Final = Path("/etc/heroctl/server.yaml")
-RUN_SOCKET: Final = Path("/run/heroctl/heroctl.sock")
-SOCKET_NAME: Final = "heroctl.sock"
 
 # The blocks that the shared configuration supplies. See shared.py.
 SHARED_BLOCKS: Final = ("backup", "alerts")
@@ -151,11 +153,7 @@ class Config:
             /run/heroctl if the systemd unit has created it. Any other node uses its own data
             directory, so that it cannot take over the system server's socket.
         """
-        if self.api.socket is not None:
-            return self.api.socket
-        if self.node.data_dir == DEFAULT_DATA_DIR and RUN_SOCKET.parent.is_dir():
-            return RUN_SOCKET
-        return self.node.data_dir / SOCKET_NAME
+        return choose_socket_path(self.api.socket, self.node.data_dir)
 
 
 def find_config_conflict(config: Config) -> tuple[str, str] | None:

@@ -12,9 +12,9 @@ from ..base.addresses import API_PORT
 from ..base.text import check_name
 from .checks import check_address, check_host
 from .options import option
+from .socket_path import DEFAULT_DATA_DIR
 
 RAFT_PORT: Final = 7101
-DEFAULT_DATA_DIR: Final = Path("/var/lib/heroctl")
 # The allowed range. Below it, a busy machine is mistaken for a dead one.
 ELECTION_TIMEOUT_MS: Final = (100, 60_000)
 # The allowed range. A smaller number was probably meant as megabytes.
