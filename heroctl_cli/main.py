@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from heroctl_core.base.deferred import LazyPattern
 from heroctl_core.base.interpreter import suspend_gc
 from heroctl_core.base.kinds import KINDS
 from heroctl_core.base.redaction import HIDDEN
@@ -79,12 +80,12 @@ _COMMON_OPTIONS: Final = ("--addr", "--context", "--output", "-o")
 _SUDO_COMMANDS: Final = frozenset({"snapshot", "recover"})
 # These commands write partial files and temporary downloads, and handle no signals themselves.
 _CLEANUP_COMMANDS: Final = frozenset({"backup", "snapshot", "recover"})
-_UNREADABLE_PATH: Final = re.compile(r"\w+ (.*) is not readable\.", re.DOTALL)
+_UNREADABLE_PATH: Final = LazyPattern(r"\w+ (.*) is not readable\.", re.DOTALL)
 _OPTION_AWAITING_VALUE: Final = "heroctl.open"
 _EXTRA_ARGUMENT_SUFFIX: Final = ": unexpected extra argument"
-_HARMLESS_ARGUMENT: Final = re.compile(r"-[A-Za-z0-9]|-{0,2}[a-z0-9./_-]{1,24}")
-_QUOTED_ARGUMENT: Final = re.compile(r"""['"].*['"]""", re.DOTALL)
-_UNKNOWN_ARGUMENT: Final = re.compile(
+_HARMLESS_ARGUMENT: Final = LazyPattern(r"-[A-Za-z0-9]|-{0,2}[a-z0-9./_-]{1,24}")
+_QUOTED_ARGUMENT: Final = LazyPattern(r"""['"].*['"]""", re.DOTALL)
+_UNKNOWN_ARGUMENT: Final = LazyPattern(
     r"(?P<what>no such (?:command|option)):? (?P<word>.*?)"
     r"(?:\.? \(?(?:Did you mean|Possible options).*)?\Z",
     re.DOTALL,

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Final, Literal
+
+from heroctl_core.base.deferred import dataclass
 
 Severity = Literal["ok", "none", "warn", "bad"]  # "none" means that too little is known.
 

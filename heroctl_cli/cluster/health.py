@@ -7,10 +7,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from heroctl_core.base import recorded_phrases
+from heroctl_core.base.deferred import dataclass
 from heroctl_core.base.formatting import format_count
 from heroctl_core.responses.cluster import CONFLICT_ALERTS
 

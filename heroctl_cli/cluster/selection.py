@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from heroctl_core.base.deferred import dataclass
 from heroctl_core.base.formatting import shell_quote
 
 _CREDENTIAL_FILES: Final = (

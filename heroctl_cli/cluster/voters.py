@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
+
+from heroctl_core.base.deferred import dataclass
 
 if TYPE_CHECKING:
     from heroctl_core.responses.cluster import StatusJson

@@ -6,11 +6,11 @@ that a shell does not decode a carriage return. A value that they cannot both re
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 import click
 
+from heroctl_core.base.deferred import LazyPattern
 from heroctl_core.errors import CommandRejected
 
 from ..cluster import connection
@@ -19,9 +19,9 @@ from ..delivery.outages import FirstReader, add_outage_options
 from ..delivery.selection import StoredValue
 from ..terminal import output
 
-_SHELL_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_SHELL_NAME: Final = LazyPattern(r"[A-Za-z_][A-Za-z0-9_]*")
 # In single quotes, python-dotenv unescapes backslashes and quotes, but a shell does not.
-_NEEDS_DOUBLE_QUOTES: Final = re.compile(r"['\r]|\\(\\|\Z)")
+_NEEDS_DOUBLE_QUOTES: Final = LazyPattern(r"['\r]|\\(\\|\Z)")
 _DOUBLE_QUOTE_ESCAPES: Final = str.maketrans({"\\": "\\\\", '"': '\\"', "\r": "\\r"})
 
 

@@ -11,17 +11,17 @@ import os
 import re
 import stat
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from heroctl_core import limits
+from heroctl_core.base.deferred import LazyPattern, dataclass
 from heroctl_core.base.formatting import format_count
 from heroctl_core.errors import ConfigError
 
 _SUFFIXES: Final = (".yaml", ".yml", ".json")
-_SUFFIX_PATTERN: Final = re.compile(r"\.(ya?ml|json)", re.IGNORECASE)
-_KIND_KEY_PATTERN: Final = re.compile(rb"(?m)(^[\s-]*|[{,]\s*)[\"']?kind[\"']?\s*:")
+_SUFFIX_PATTERN: Final = LazyPattern(r"\.(ya?ml|json)", re.IGNORECASE)
+_KIND_KEY_PATTERN: Final = LazyPattern(rb"(?m)(^[\s-]*|[{,]\s*)[\"']?kind[\"']?\s*:")
 _MAX_SKIPPED_SHOWN: Final = 5
 
 Identity = tuple[int, int]  # A file's device and inode numbers.

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final, Literal
 
 from heroctl_core.base.clock import parse_rfc3339, to_unix_ms
+from heroctl_core.base.deferred import dataclass
 from heroctl_core.base.json_text import diff_fields, is_same_json
 from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.base.row_display import diff_rows

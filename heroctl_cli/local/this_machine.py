@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
+from heroctl_core.base.deferred import dataclass
 from heroctl_core.base.files.group_access import reset_data_directory_modes
 from heroctl_core.base.files.os_errors import wrap_os_errors
 from heroctl_core.base.formatting import shell_quote

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import groupby
 from typing import Final
 
+from ..base.deferred import dataclass
 from ..errors import ChannelError, HeroctlError
 from .message import Notice, omit_details
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from itertools import count
 
 from ..base.coroutines import run_to_completion
+from ..base.deferred import dataclass
 from ..base.text import check_name
 from ..base.tracebacks import locate_user_error
 from ..errors import ChannelError

@@ -8,14 +8,14 @@ delays a reminder or a resolution. This module performs no I/O.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from ..base.clock import rfc3339
+from ..base.deferred import LazyPattern, dataclass
 from ..values.alerts import Alert, Severity
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _HOUR_MS: Final = 3_600_000
 _TEXT_MAX: Final = 500  # A destination's error may contain a whole web page.
 _TITLE_MAX: Final = 150
-_BREAKS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]+")
+_BREAKS: Final = LazyPattern(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]+")
 
 TEST_ALERT: Final = Alert(
     "test", "", Severity.WARNING, "this is a test, nothing is wrong", "nothing"

@@ -14,10 +14,11 @@ import math
 import threading
 from collections import Counter
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from ..base.deferred import dataclass
 from ..base.files.atomic import write_atomic
 from ..base.files.os_errors import wrap_os_errors
 from ..base.files.private_files import read_private_file

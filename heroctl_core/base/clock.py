@@ -8,6 +8,8 @@ import time
 from datetime import UTC, datetime, timedelta
 from typing import Final, Protocol
 
+from .deferred import LazyPattern
+
 DAY_MS: Final = 86_400_000
 
 CLOCK_SKEW_MS: Final = 3_600_000  # the tolerated difference between clocks
@@ -27,8 +29,8 @@ _SECONDS_PER_UNIT: Final = {
     for name in names.split()
 }
 _DURATION_TERM: Final = re.compile(r"([0-9]{1,9}) ?([a-z]+)")
-_DURATION: Final = re.compile(rf"(?:{_DURATION_TERM.pattern} ?)+")
-_CAPITAL_M: Final = re.compile(r"(?<![A-Za-z])M(?![A-Za-z])")  # Other tools read it as months.
+_DURATION: Final = LazyPattern(rf"(?:{_DURATION_TERM.pattern} ?)+")
+_CAPITAL_M: Final = LazyPattern(r"(?<![A-Za-z])M(?![A-Za-z])")  # Other tools read it as months.
 # As milliseconds, these would be dates from 1970 to 1973.
 _UNIX_SECONDS_RANGE: Final = range(10**8, 10**11)
 

@@ -7,8 +7,9 @@ sections and the schema of each command are written out where they are used.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
+
+from .deferred import dataclass
 
 
 @dataclass(frozen=True, slots=True)

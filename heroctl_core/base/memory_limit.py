@@ -15,10 +15,11 @@ from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
 from . import portable
+from .deferred import LazyPattern
 from .files.mounts import unescape_mount_path
 
 _REFRESH_S: Final = 5
-_V1_INHERITED_LIMIT: Final = re.compile(r"^hierarchical_memory_limit (\d+)$", re.MULTILINE)
+_V1_INHERITED_LIMIT: Final = LazyPattern(r"^hierarchical_memory_limit (\d+)$", re.MULTILINE)
 
 
 class MemoryLimit(NamedTuple):

@@ -10,6 +10,7 @@ import os
 import re
 from typing import Final
 
+from .deferred import LazyPattern
 from .quoting import shorten
 
 HIDDEN: Final = "(hidden)"
@@ -103,12 +104,12 @@ _RULES: Final = (
     ("/hooks/", r"(/hooks/)(?:[A-Za-z0-9]{17,24}/)?(?=[A-Za-z]*+[0-9])[A-Za-z0-9]{26,}"),
     ("/bot", r"(/bot)[0-9]++:[\w-]++"),
 )
-_WORD: Final = re.compile(
+_WORD: Final = LazyPattern(
     r"[a-z][a-z0-9_.-]{0,23}|[a-z_]{1,32}|[A-Z_]{1,32}|[a-z]*(?:[A-Z][a-z]+){1,4}"
 )
-_PATH_START: Final = re.compile(r"/[a-z_.-]+(?:/|\Z)|\.{1,2}/|~/")
-_FILE_NAME: Final = re.compile(r"[a-z0-9._-]{0,31}")
-_FILE_EXTENSION: Final = re.compile(r"\.(?:[a-z]{2,5}|token|secret|password)\Z")
+_PATH_START: Final = LazyPattern(r"/[a-z_.-]+(?:/|\Z)|\.{1,2}/|~/")
+_FILE_NAME: Final = LazyPattern(r"[a-z0-9._-]{0,31}")
+_FILE_EXTENSION: Final = LazyPattern(r"\.(?:[a-z]{2,5}|token|secret|password)\Z")
 
 
 def redact(text: str) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ..errors import UsageError
+from .deferred import LazyPattern
 
 # The key in a secret's metadata that keeps the exact spelling of its variable, such as http_proxy.
 SPELLING_KEY: Final = "variable"
@@ -16,7 +17,7 @@ VARIABLE_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]*")
 
 _SEPARATORS: Final = str.maketrans("-./", "___")
 # These variables configure HeroCtl, or make a loader or an interpreter run other code.
-_PROTECTED: Final = re.compile(
+_PROTECTED: Final = LazyPattern(
     r"(HEROCTL_|LD_|DYLD_|PYTHON|PERL5).*|PATH|BASH_ENV|ENV|NODE_OPTIONS|NODE_PATH|PERLLIB|RUBYOPT"
     r"|RUBYLIB|CLASSPATH|JAVA_TOOL_OPTIONS|JDK_JAVA_OPTIONS|_JAVA_OPTIONS|GCONV_PATH"
     r"|PS4|PROMPT_COMMAND"

@@ -9,11 +9,11 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from ..base.callbacks import log_callback_error
 from ..base.coroutines import refuse_coroutine
+from ..base.deferred import dataclass
 from ..base.portable import seconds_since_boot
 from ..errors import HeroctlError
 from .frozen import freeze, register_yaml_representers

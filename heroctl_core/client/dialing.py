@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -20,6 +20,7 @@ from ..base.addresses import (
     split_address,
     suggest_api_url,
 )
+from ..base.deferred import dataclass
 from ..base.formatting import describe_error
 from ..crypto.pem import EXPIRED, NOT_YET_VALID, add_clock_hint, strip_clock_advice
 from ..errors import CommandRejected, ConfigError, HeroctlError, Unreachable, UsageError

@@ -20,10 +20,11 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import field, fields, replace
 from pathlib import Path
 from typing import Final
 
+from ..base.deferred import dataclass
 from ..base.formatting import did_you_mean
 from ..base.hidden_values import hide
 from ..base.token_text import extract_token

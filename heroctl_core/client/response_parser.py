@@ -7,10 +7,10 @@ asyncio.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 import httptools
 
+from ..base.deferred import dataclass
 from ..base.hidden_values import HiddenBytes
 
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
+from ..base.deferred import dataclass
 from .model import Storage
 from .s3_providers import get_provider
 

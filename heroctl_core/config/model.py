@@ -9,11 +9,12 @@ the environment, because an embedded node builds these values directly.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import Final
 
 from ..base.addresses import API_PORT, WILDCARD_HOSTS, check_loopback, split_address
+from ..base.deferred import dataclass
 from ..base.text import check_name
 from ..errors import ConfigError
 from .backup_blocks import (

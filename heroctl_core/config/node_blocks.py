@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from .. import limits
 from ..base.addresses import API_PORT
+from ..base.deferred import dataclass
 from ..base.text import check_name
 from .checks import check_address, check_host
 from .options import option

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, Field, dataclass, field, fields, is_dataclass
+from dataclasses import MISSING, Field, field, fields, is_dataclass
 from functools import cache
 from types import NoneType
 from typing import Any, Final, get_args, get_origin, get_type_hints
+
+from ..base.deferred import dataclass
 
 REQUIRED: Final = MISSING
 

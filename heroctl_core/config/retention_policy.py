@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import astuple, dataclass, field, fields
+from dataclasses import astuple, field, fields
 from typing import Any
 
+from ..base.deferred import dataclass
 from ..errors import ConfigError
 from .model import Backup, Keep
 

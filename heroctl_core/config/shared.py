@@ -7,11 +7,12 @@ module encodes that row, and decides which settings of a node's configuration it
 from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from ..base.codec import pack, unpack
+from ..base.deferred import dataclass
 from ..base.redaction import HIDDEN
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import decrypt_with_key, encrypt_with_key

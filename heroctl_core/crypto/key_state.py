@@ -7,10 +7,11 @@ so the nodes need not switch at the same moment.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
 from typing import Any, Final
 
+from ..base.deferred import dataclass
 from ..values.value import build_dataclass
 
 _RECORDED_KEYS: Final = 256  # The size of the record is limited. The kit keeps the older keys too.

@@ -25,6 +25,7 @@ from cryptography.hazmat.primitives.keywrap import (
     aes_key_wrap,
 )
 
+from ..base.deferred import LazyPattern
 from ..base.files import secret_files
 from ..base.files.atomic import write_atomic
 from ..base.files.secret_files import find_paste_error, parse_secret
@@ -42,12 +43,12 @@ _ID_LABEL: Final = b"heroctl key id"
 _PRIVATE_LABEL: Final = "heroctl recipient v1"
 _EARLIER_LABEL: Final = "heroctl earlier key v1"
 _EARLIER_PREFIX: Final = "earlier-key:"
-_EARLIER_KEY: Final = re.compile(rf"{_EARLIER_PREFIX}(\S*)")
+_EARLIER_KEY: Final = LazyPattern(rf"{_EARLIER_PREFIX}(\S*)")
 _HEX: Final = re.compile(r"[0-9a-fA-F]{64}")
-_KEY_LINE: Final = re.compile(rf"\S{{43}}=|{_HEX.pattern}")
-_COMMENT_LINE: Final = re.compile(r"^[ \t]*#.*", re.MULTILINE)
-_KIT_TITLE: Final = re.compile(r"\S,[\s>]+key[\s>]+id[\s>]+(\w{16})")
-_KEY_IN_TEXT: Final = re.compile(r"[A-Za-z0-9+/]{43}=")
+_KEY_LINE: Final = LazyPattern(rf"\S{{43}}=|{_HEX.pattern}")
+_COMMENT_LINE: Final = LazyPattern(r"^[ \t]*#.*", re.MULTILINE)
+_KIT_TITLE: Final = LazyPattern(r"\S,[\s>]+key[\s>]+id[\s>]+(\w{16})")
+_KEY_IN_TEXT: Final = LazyPattern(r"[A-Za-z0-9+/]{43}=")
 _FORMAT_HINT: Final = (
     "the file must contain a whole recovery kit, or one line such as the output of: openssl rand "
     "-base64 32; if it held the key of an existing node, run: heroctl key install KIT"

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from ..base.clock import rfc3339
+from ..base.deferred import dataclass
 from ..base.formatting import shell_quote
 
 _CA_GUIDE: Final = "docs/how-to/tls.md, Replacing the CA"

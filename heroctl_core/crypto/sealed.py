@@ -10,7 +10,7 @@ from __future__ import annotations
 import hmac
 import secrets
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from types import MappingProxyType
 from typing import Final, Self
 
@@ -18,6 +18,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from ..base.codec import pack, unpack
+from ..base.deferred import dataclass
 from ..errors import Damaged, NoKey, WrongKey
 from .keys import KEY_BYTES, KEY_ID_BYTES, BackupKey, expand_keys
 

@@ -14,10 +14,11 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import cache
 from time import monotonic, sleep
 from typing import Final, Protocol
+
+from ..base.deferred import dataclass
 
 # How long after the user's code the cluster may take to accept results and released locks.
 # Replacing an embedded leader that has frozen takes more than six seconds.

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import Enum
 from functools import cached_property
 from urllib.parse import unquote
 
 from .. import limits
+from ..base.deferred import dataclass
 from ..base.quoting import shorten
 from ..base.redaction import redact
 from ..errors import CommandRejected, UsageError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Final
 
 from ..alerts.message import serialize_active_alert
@@ -13,6 +13,7 @@ from ..alerts.visibility import visible_alerts
 from ..backup.health.lag import LagSummary
 from ..backup.health.recovery_point import RecoveryPoint
 from ..base.clock import rfc3339
+from ..base.deferred import dataclass
 from ..base.formatting import format_count
 from ..base.recorded_phrases import UNREADABLE_RECOVERY_POINT
 from ..base.redaction import HIDDEN

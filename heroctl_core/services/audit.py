@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 from functools import cache, partial
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final
 
 from ..base.clock import rfc3339
+from ..base.deferred import dataclass
 from ..base.redaction import HIDDEN
 from ..base.service import Service
 from ..errors import Damaged, UsageError

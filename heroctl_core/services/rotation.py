@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from ..base.codec import unpack
+from ..base.deferred import dataclass
 from ..base.service import Service
 from ..crypto.keys import BackupKey
 from ..crypto.sealed import Keyring

@@ -24,9 +24,9 @@ claims a released schema.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, TypeVar, dataclass_transform
 
+from ..base.deferred import dataclass
 from ..base.kinds import KINDS, Kind
 
 EXPECT: Final = 0  # used instead of a command kind for an Expectation in a Transaction

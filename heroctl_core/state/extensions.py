@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from enum import Enum, auto
 from functools import lru_cache
 from typing import Any, Final, Generic, TypeVar
 
+from ..base.deferred import dataclass
 from ..base.kinds import EXTRA_SECTIONS, KINDS
 from .table_view import TableView
 

@@ -12,6 +12,7 @@ from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any, Final
 
+from ..base.deferred import LazyPattern
 from .rows import (
     Referrers,
     RuleViolation,
@@ -23,17 +24,17 @@ from .rows import (
 )
 
 SPEC_FIELDS: Final = frozenset({"host", "job", "path", "port", "tls"})
-_HOST_V1: Final = re.compile(r"(\*\.)?[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?|\*")
-_PATH_V1: Final = re.compile(r"/[!-~]*")  # ASCII only; a URL writes other characters as %XX.
+_HOST_V1: Final = LazyPattern(r"(\*\.)?[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?|\*")
+_PATH_V1: Final = LazyPattern(r"/[!-~]*")  # ASCII only; a URL writes other characters as %XX.
 _PATH_BYTES: Final = 1024
 _PORT_MAX: Final = 65_535
 _LABEL: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
-_HOST_V2: Final = re.compile(rf"\*|(?:\*\.)?{_LABEL}(?:\.{_LABEL})*")
+_HOST_V2: Final = LazyPattern(rf"\*|(?:\*\.)?{_LABEL}(?:\.{_LABEL})*")
 # ASCII only, because case rules for the rest of Unicode depend on the Python version.
-_HAS_UPPERCASE: Final = re.compile(r"[!-~]*[A-Z][!-~]*")
-_PATH_V2: Final = re.compile(r"(?:[A-Za-z0-9/._~!$&'()*+,;=:@-]|%[0-9A-Fa-f]{2})*")  # RFC 3986
-_ESCAPE: Final = re.compile(r"%..")
-_UNRESERVED: Final = re.compile(r"[A-Za-z0-9._~-]")
+_HAS_UPPERCASE: Final = LazyPattern(r"[!-~]*[A-Z][!-~]*")
+_PATH_V2: Final = LazyPattern(r"(?:[A-Za-z0-9/._~!$&'()*+,;=:@-]|%[0-9A-Fa-f]{2})*")  # RFC 3986
+_ESCAPE: Final = LazyPattern(r"%..")
+_UNRESERVED: Final = LazyPattern(r"[A-Za-z0-9._~-]")
 
 
 def put_ingress(rows: StateRows, body: list[Any]) -> None:

@@ -14,12 +14,13 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import lru_cache
 from typing import Final
 
 from .. import limits
 from ..base.codec import pack, unpack
+from ..base.deferred import dataclass
 from .extensions import PREFIX, CallStamp, Changes, Refusal, is_application_table
 from .table_view import TableView
 from .tables import Table

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from ..base.deferred import dataclass
 from ..base.recorded_phrases import ALERT_SEPARATOR
 
 _COMMAND_SEPARATOR: Final = "; "

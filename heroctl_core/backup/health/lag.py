@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from ...base.clock import rfc3339
+from ...base.deferred import dataclass
 from ...base.recorded_phrases import UNREADABLE_BACKUPS, UNREADABLE_RECOVERY_POINT
 from ...services.backup_records.backup_records import Archive, UploadedChanges
 from ...services.backup_records.copy_states import ConfirmedArchive, JudgedArchive

@@ -8,8 +8,9 @@ instead, because an unreadable copy may be intact, and an outage must delete or 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
+from ...base.deferred import dataclass
 from ...config.model import Storage
 from ...services.backup_records.backup_records import Copy, CopyState, Pruned
 from ...services.backup_records.backup_store import Backups

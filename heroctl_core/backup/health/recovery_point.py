@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from ...base.clock import is_future_dated
+from ...base.deferred import dataclass
 from ...base.formatting import format_age
 from ...config.model import Storage
 from ...services.backup_records.backup_records import Archive, CopyState

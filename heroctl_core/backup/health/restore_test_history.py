@@ -7,9 +7,9 @@ are pure, and take `tests` and `archives` with the newest first.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
 from typing import Final
 
+from ...base.deferred import dataclass
 from ...services.backup_records.backup_records import Archive, CopyState, RestoreTest, Verdict
 
 REPEAT_INTERVAL_MS: Final = 3_600_000

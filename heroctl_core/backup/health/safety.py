@@ -12,10 +12,11 @@ only the replay failed, and otherwise to the previous one at every destination.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Final
 
 from ...base.clock import DAY_MS
+from ...base.deferred import dataclass
 from ...config.model import Backup, Storage
 from ...raft.interface import RaftStatus
 from ...services.backup_records.backup_records import Archive, CopyState, RestoreTest, Verdict

@@ -8,10 +8,10 @@ can start at any revision.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
+from ...base.deferred import LazyPattern, dataclass
 from ...values.timeline_ids import shorten_id
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ VERSION_SEPARATOR: Final = (
     "?versionId="  # Separates an object's name from the id of one of its versions.
 )
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
-_ARCHIVE_NAME: Final = re.compile(
+_ARCHIVE_NAME: Final = LazyPattern(
     r"heroctl-(?P<cluster>[A-Za-z0-9._-]{1,63})-(?P<created>\d{8}T\d{6}Z)"
     r"-g(?P<generation>\d{1,10})-r(?P<revision>\d{1,18})-(?P<id>[0-9a-f]{12})-(?P<digest>[0-9a-f]{8})"
     r"\.tar\.gz",
@@ -32,14 +32,14 @@ _MOVE_MARKER_SUFFIX: Final = ".moved"
 _NO_DIGEST: Final = "00000000"
 _NO_DIGEST_SUFFIX: Final = f"-{_NO_DIGEST}.tar.gz"
 _SEGMENT_DIGEST_DIGITS: Final = 16
-_SEGMENT_NAME: Final = re.compile(
+_SEGMENT_NAME: Final = LazyPattern(
     r"heroctl-(?P<id>[0-9a-f]{12})-r(?P<revision>\d{12,18})-after-(?P<after>\d{12,18})"
     r"-g(?P<generation>\d{1,10})-(?P<restore_id>[0-9A-Za-z-]{1,64})-e(?P<epoch>\d{1,10})"
     r"-(?P<digest>[0-9a-f]{16})\.piece",
     re.ASCII,
 )
 SKIP_MARKER_PREFIX: Final = "skipped-"  # This sorts after the names of all change segments.
-_SKIP_MARKER_NAME: Final = re.compile(
+_SKIP_MARKER_NAME: Final = LazyPattern(
     SKIP_MARKER_PREFIX + r"(?P<timeline>[0-9a-f]{12}-g\d{1,10}-.+)"
     r"-r(?P<revision>\d{12,18})-after-(?P<after>\d{12,18})",
     re.ASCII,

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Mapping
-from dataclasses import MISSING, dataclass, field
+from dataclasses import MISSING, field
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from ..deferred import dataclass
 from .default_factories import EMPTY_FACTORIES, DefaultFactory
 from .unknown_fields import name_parts, unwrap_root_model
 

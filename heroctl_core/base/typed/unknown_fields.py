@@ -29,10 +29,11 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import suppress
 from copy import deepcopy
-from dataclasses import dataclass, field, fields, is_dataclass
+from dataclasses import field, fields, is_dataclass
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
+from ..deferred import dataclass
 from .set_order import sort_set
 
 # What a converter, a validator or a codec raises for a value that it cannot handle.

@@ -14,11 +14,12 @@ import math
 import os
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, Literal
 
 from ...base.callbacks import log_callback_error
+from ...base.deferred import dataclass
 from ...base.files.atomic import create_directory, write_atomic
 from ...errors import Busy, FileFault
 from ...raft.datadir.data_marker import HOOKS_DIRECTORY

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
+from ...base.deferred import dataclass
 from ...base.files.atomic import create_directory
 from ...base.files.os_errors import wrap_os_errors
 from ...errors import Damaged

@@ -7,10 +7,11 @@ adopts the header of the cluster that it joins. This module is pure.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final
 
 from ...base.clock import parse_rfc3339
+from ...base.deferred import dataclass
 from ..interface import Generation, Lineage
 from ..members import membership
 from ..members.membership import EMPTY, Configuration

@@ -12,10 +12,10 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from ...base.deferred import dataclass
 from ...base.files.group_access import IDENTITY_FILE as IDENTITY_FILE
 from ...base.files.ownership import write_owned_file
 from ...base.files.private_files import read_private_file

@@ -6,11 +6,11 @@ This module only reads, because the directory may be needed to investigate a fai
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from ...base.deferred import dataclass
 from ...base.formatting import format_count
 from ...errors import LogFault, StateDefect
 from ...state.machine import StateMachine

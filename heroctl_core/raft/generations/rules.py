@@ -9,10 +9,10 @@ docs/internals/generations.md and under "First start" in docs/explanation/guaran
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from enum import Enum
 from typing import Final, NamedTuple
 
+from ...base.deferred import dataclass
 from ..datadir.header import parse_header
 from ..members.membership import Configuration
 from ..network.handshake import Hello, Relation, extends_lineage

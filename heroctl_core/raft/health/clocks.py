@@ -15,10 +15,10 @@ a node that is a day ahead would expire every other node's requests.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from ... import limits
+from ...base.deferred import dataclass
 from ..network import frame_types
 
 if TYPE_CHECKING:

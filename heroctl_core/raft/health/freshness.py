@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import math
 from concurrent.futures import Future
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from ...base.deferred import dataclass
 from ..requests.reads import Reads
 
 AGE_TOLERANCE_S: Final = 1.0  # The state is never older than its reported age plus this.

@@ -11,9 +11,10 @@ import struct
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING, Final
 
+from ...base.deferred import dataclass
 from ...base.portable import TcpInfo
 from ..interface import SlowParts
 from ..network import frame_types

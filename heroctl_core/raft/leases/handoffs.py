@@ -8,9 +8,9 @@ invitation is an ordinary turn.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
+from ...base.deferred import dataclass
 from ...state.envelope import KIND_OFFSET, decode_body
 from ...state.lock_commands import DropLocks, TakeLock
 from .lock_queues import Claim, LockWaitQueues

@@ -14,10 +14,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from ...base import codec
+from ...base.deferred import dataclass
 
 ENTRY: Final = 1
 TRUNCATE: Final = 2

@@ -7,10 +7,10 @@ import mmap
 import os
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, cast
 
+from ...base.deferred import dataclass
 from ...base.files.os_errors import advise_access
 from ...errors import LogFault, NotAnArchive
 from . import records, segments

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import errno
 import struct
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from ...base import codec
+from ...base.deferred import dataclass
 from ...errors import Damaged, FileLost, NotAnArchive, UnsupportedVersion
 from . import records
 from .disk import Disk

@@ -9,10 +9,11 @@ module is pure.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Any, Final
 
 from ...base import codec
+from ...base.deferred import dataclass
 from ...config.peers import derive_node_name
 
 KEPT_REMOVED: Final = 64  # How many removed members, and how many revocations, are remembered.

@@ -10,9 +10,10 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from ...base.deferred import dataclass
 from ...base.formatting import shell_quote
 from ...base.recorded_phrases import UNREACHABLE_MEMBER
 from ..network.handshake import Hello

@@ -22,11 +22,12 @@ from __future__ import annotations
 import hmac
 import re
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Any, Final, NamedTuple
 
 from ...base import codec
 from ...base.clock import rfc3339
+from ...base.deferred import dataclass
 from ...base.formatting import shell_quote
 from ..members.membership import CERTIFICATE_PREFIX, KEY_PREFIX
 from . import frame_types

@@ -12,11 +12,12 @@ import socket
 import ssl
 import struct
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final
 
 from ... import limits
 from ...base.clock import SystemClock, rfc3339
+from ...base.deferred import dataclass
 from ...base.portable import READABLE, WRITABLE, TcpInfo, get_tcp_info, reduce_tcp_latency
 from ...crypto.pem import is_certificate_date_error
 from ...crypto.stream import FrameCipher

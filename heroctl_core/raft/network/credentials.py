@@ -12,12 +12,13 @@ import os
 import ssl
 import threading
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from ...base.addresses import is_host
 from ...base.clock import Clock, rfc3339
+from ...base.deferred import dataclass
 from ...base.files import secret_files
 from ...base.files.secret_files import resolve_credential_path
 from ...base.portable import open_memory_file

@@ -12,11 +12,12 @@ import secrets
 import socket
 import ssl
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final
 
 from ... import limits
 from ...base import codec
+from ...base.deferred import dataclass
 from ...base.threads.pool import DaemonThreadPool
 from ...errors import WrongKey
 from .authentication import NONCE_BYTES, Greeting, HandshakeResult, PeerHandshake

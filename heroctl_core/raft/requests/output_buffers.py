@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import json
 from base64 import b64decode, b64encode
-from dataclasses import dataclass
 from typing import Any
 
 from ... import limits
+from ...base.deferred import dataclass
 from ...errors import HeroctlError, Overloaded
 
 

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from typing import Any, Final
 
 from ... import limits
 from ...base import codec
+from ...base.deferred import dataclass
 from ...errors import Damaged, UnsupportedVersion
 from ...state.machine import DumpState
 from ...state.view import Row

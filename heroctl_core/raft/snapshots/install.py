@@ -14,11 +14,11 @@ truncated or unreadable, the leader writes a new snapshot from memory and sends 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol
 
 from ... import limits
 from ...base.clock import Clock
+from ...base.deferred import dataclass
 from ...errors import Damaged
 from ..log.entries import Entry
 from ..log.records import DumpRef

@@ -12,12 +12,12 @@ import os
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
 from ...base import portable
+from ...base.deferred import dataclass
 from ...base.files.atomic import fsync_dir, write_all
 from ...base.files.file_limit import EXHAUSTED
 from ...base.files.names import PARTIAL_SUFFIX

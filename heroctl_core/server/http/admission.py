@@ -9,9 +9,10 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from ...base.deferred import dataclass
 from ...errors import Overloaded
 
 MAX_WAIT_S: Final = 0.7  # A client tries another node after a silent second.

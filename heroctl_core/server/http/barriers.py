@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from ...base.deferred import dataclass
 from ...raft.interface import READ_TIMEOUT_S, make_read_timeout_error
 from .pool import EventLoopInbox
 

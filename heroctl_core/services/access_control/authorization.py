@@ -9,10 +9,11 @@ only the permissions that it has (see grants.py).
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, NamedTuple
 
 from ...base.clock import rfc3339
+from ...base.deferred import dataclass
 from ...base.kinds import RESOURCES
 from ...base.quoting import quote
 from ...errors import CommandRejected, UsageError

@@ -9,10 +9,11 @@ destination.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, fields, is_dataclass, replace
+from dataclasses import field, fields, is_dataclass, replace
 from enum import StrEnum
 from typing import Any, TypeVar
 
+from ...base.deferred import dataclass
 from ...base.quoting import escape_surrogates
 from ...base.truth_tests import refuse_ambiguous_truth_test
 from ...config.retention_policy import RetentionPolicy

@@ -8,9 +8,9 @@ backup/conflicts/collisions.py for the detection.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Final
 
+from ...base.deferred import dataclass
 from ...base.formatting import shell_quote
 from ...errors import StorageError
 from ...raft.interface import Replicator

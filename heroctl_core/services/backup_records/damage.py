@@ -7,10 +7,11 @@ is recorded elsewhere: in `Copy` for snapshots, and in `UploadedChanges` for cha
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final, Literal
 
 from ...base.clock import rfc3339
+from ...base.deferred import dataclass
 from ...values.value import build_dataclass
 
 # With the longest object names, this many findings and two merged ones fit in a backup record.

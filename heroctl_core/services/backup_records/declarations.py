@@ -7,10 +7,10 @@ Reads use this node's local state. Writes wait for a quorum.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar, cast, is_typeddict
 
 from ...base.codec import pack_canonical, unpack
+from ...base.deferred import dataclass
 from ...crypto.key_state import KeyState, parse_key_state
 from ...state import backups as state_names
 from ...state.rows import BACKUPS

@@ -8,10 +8,10 @@ backup/conflicts/timeline_monitor.py for the detection.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
 from ...base.clock import rfc3339
+from ...base.deferred import dataclass
 from ...base.formatting import shell_quote
 from .backup_store import Backups
 from .collisions import ACCEPT_COMMAND

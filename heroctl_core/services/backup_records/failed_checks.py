@@ -8,9 +8,10 @@ in the record, because a mark must change only reports: the backups may well be 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
+from ...base.deferred import dataclass
 from .backup_records import LOCAL_PREFIX, Archive, Copy, CopyState
 
 COPY_LATE_MS: Final = 3_600_000  # This is longer than a brief provider outage.

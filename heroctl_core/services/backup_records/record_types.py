@@ -6,9 +6,10 @@ Field names are part of the stored format. The types of the public history are i
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Final, NotRequired, TypedDict
 
+from ...base.deferred import dataclass
 from .backup_records import ADDED_LATER
 
 EXPECTED_FOR_MS: Final = 7 * 24 * 3600 * 1000

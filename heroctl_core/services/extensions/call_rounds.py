@@ -12,11 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 
 from ... import limits
 from ...base.callbacks import GuardedFuture
+from ...base.deferred import dataclass
 from ...errors import CommandRejected, NotApplied
 from ...state.call_effects import CallRun, encode_if_fits, run_call, write_changes
 from ...state.commands import CallExtension, CommitEffects, Transaction

@@ -9,21 +9,22 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from ... import limits
+from ...base.deferred import LazyPattern
 from ...base.quoting import quote
 from ...base.text import find_character_error
 from ...errors import UsageError
 from ...values.permissions import compile_glob
 from ..values import validate_text_map
 
-_SET: Final = re.compile(r"\s*([^\s,=!()]+)\s+(in|notin)\s*\(([^()]*)\)\s*(?:,|\Z)")
-_KEY: Final = re.compile(r"[^\s=!()<>\"']+")  # A key with a space is probably a typo.
+_SET: Final = LazyPattern(r"\s*([^\s,=!()]+)\s+(in|notin)\s*\(([^()]*)\)\s*(?:,|\Z)")
+_KEY: Final = LazyPattern(r"[^\s=!()<>\"']+")  # A key with a space is probably a typo.
 _SYNTAX_HINT: Final = (
     "use comma-separated terms such as: team=shop, team!=shop, team in (shop, web), "
     "team notin (shop, web), team, !team"
 )
-_LITERAL_PREFIX: Final = re.compile(r"\A[^*?[]*")
-_LITERAL_SUFFIX: Final = re.compile(r"[^*?\]]*\Z")
-_GLOB_ELEMENT: Final = re.compile(r"\[!?+\]?+[^]]*\]|.", re.DOTALL)
+_LITERAL_PREFIX: Final = LazyPattern(r"\A[^*?[]*")
+_LITERAL_SUFFIX: Final = LazyPattern(r"[^*?\]]*\Z")
+_GLOB_ELEMENT: Final = LazyPattern(r"\[!?+\]?+[^]]*\]|.", re.DOTALL)
 
 Match = Callable[[str], object]
 

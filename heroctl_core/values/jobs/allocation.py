@@ -5,11 +5,12 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final, NamedTuple
 
 from ... import limits
 from ...base.codec import pack
+from ...base.deferred import dataclass
 from ...errors import Invalid
 from .setting_prefixes import ALLOCATIONS_PREFIX as ALLOCATIONS_PREFIX
 from .setting_prefixes import DRAINS_PREFIX as DRAINS_PREFIX

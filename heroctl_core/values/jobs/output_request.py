@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Any, ClassVar, Final
 
 from ... import limits
+from ...base.deferred import dataclass
 from .setting_prefixes import RUNNING_PREFIX
 
 OUTPUT_REQUESTS_PREFIX: Final = RUNNING_PREFIX + "{machine}/_logs-"  # followed by the id

@@ -8,9 +8,10 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final, TypeVar
 
+from ...base.deferred import dataclass
 from ...base.formatting import describe_type, did_you_mean
 from ...base.quoting import quote
 from ...base.text import NAME_RULE

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING, Any, Final, Literal
 
+from ...base.deferred import dataclass
 from ...base.recorded_phrases import READY_VERSION
 from .volumes import PlacedVolume, parse_placed_volumes
 

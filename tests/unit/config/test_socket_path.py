@@ -33,10 +33,9 @@ alerts:
   - to:
       - a@example.org
 """
-FRAGMENTS = [
-    *["-", ":", "#", "'", '"', "[", "]", "{", "}", ",", "&", "*", "!", "|", ">", "?", "$", "${HOME}", "~", "/", "\\", "x", "é", "---", "socket:", "data_dir:", "node:"],
-    *(" ", "  ", "\n", "\n  ", "\n- ", ": ", " #", " # ", "\t", "\r", "\0", "\xa0", "\u2028", ""),
-]
+WORDS = """- : # ' " [ ] { } , & * ! | > ? $ ${HOME} ~ / \\ x é --- socket: data_dir: node:"""
+SPACES = " |  |\n|\n  |\n- |: | #| # |\t|\r|\0|\xa0|\u2028|"
+FRAGMENTS = WORDS.split() + SPACES.split("|")
 
 
 def mutate(random: Random) -> str:

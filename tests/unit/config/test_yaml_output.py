@@ -12,9 +12,12 @@ from heroctl_core.config.documents import read_documents
 from heroctl_core.config.yaml_output import dump
 from heroctl_core.config.yaml_text import Value
 
+WORDS = r"""
+a 0 1 7 - + . _ : e E x 0x 0o 0b inf .inf .NaN No off null ~ 1:30 2026-01-01 T10:00:00Z
+= << " ' \ & * ! % @ ` | > ? , [ ] { } # --- ... // /* é 😀 設
+"""
 FRAGMENTS = [
-    *r"""a 0 1 7 - + . _ : e E x 0x 0o 0b inf .inf .NaN No off null ~ 1:30 2026-01-01 T10:00:00Z
-    = << " ' \ & * ! % @ ` | > ? , [ ] { } # --- ... // /* é 😀 設""".split(),
+    *WORDS.split(),
     *"   \n\n\n\t\r\0\x1b\x7f\x85\xa0\u200d\u201c\u2028\u202e\u3164\ufeff\uffff\U000e0001",
     "設" * 240,
     "x" * 1100,
