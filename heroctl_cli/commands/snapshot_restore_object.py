@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,7 @@ from heroctl_core.snapshot.archive import open_archive
 
 from ..backups import archives, possible_loss, states, stored_names
 from ..cluster import connection
+from ..cluster.rows import find_readable_names
 from ..documents.extension_rows import is_row_kind
 from ..documents.reading import KINDS, ResourceDocument
 from ..local import this_machine
@@ -75,7 +77,7 @@ def restore_object(
     )
     selectors = [ObjectSelector.parse(item) for item in objects]
     documents, omitted = _load_selected_objects_from_archive(
-        addr, file, selection, selectors, key_files, unencrypted=unencrypted
+        addr, file, selection, selectors, key_files, unencrypted=unencrypted, deleted=deleted
     )
     is_bulk = deleted or {f"{item.kind}/{item.name}" for item in documents} != set(objects)
     with connection.connect(addr) as client:
@@ -170,10 +172,12 @@ def _load_selected_objects_from_archive(
     key_files: tuple[Path, ...],
     *,
     unencrypted: bool,
+    deleted: bool,
 ) -> tuple[list[ResourceDocument], list[str]]:
     """Return the selected objects of the archive, and descriptions of what was left out.
 
     Without selectors, every object is selected that can be. Only then is anything left out.
+    With `deleted`, objects that are known to exist are not selected.
 
     Raises CommandRejected not_found for a selector that matches nothing.
     """
@@ -181,6 +185,13 @@ def _load_selected_objects_from_archive(
     from heroctl_core.recovery.planning.objects import select_documents, select_every_kind
 
     from ..documents.applying import RESTORED_META
+
+    def find_unwanted(kind: str, names: list[str]) -> set[str]:
+        if deleted and names:
+            # The plan reads what remains, and explains a refusal.
+            with connection.connect(addr) as client, suppress(CommandRejected):
+                return find_readable_names(client, kind, names)
+        return set()
 
     machine = this_machine.resolve_local_machine(None, key_files)
     if file is None:
@@ -195,10 +206,10 @@ def _load_selected_objects_from_archive(
         side = open_diff_side(archive, keys)
         wanted, omitted = (selectors, []) if selectors else select_every_kind(side)
         versions = {section.name: section.schema_version for section in archive.manifest.sections}
-        selected = select_documents(side, wanted, versions)
+        selected = select_documents(side, wanted, versions, find_unwanted)
     source = file or chosen.name
     for selector in selectors:
-        if not selected[selector]:
+        if selector not in selected:
             raise CommandRejected(
                 "not_found",
                 f"{source} has no {selector.kind} {selector.name}",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
@@ -68,9 +68,14 @@ def select_every_kind(side: DiffSide) -> tuple[list[ObjectSelector], list[str]]:
 
 
 def select_documents(
-    side: DiffSide, selectors: Sequence[ObjectSelector], versions: Mapping[str, int]
+    side: DiffSide,
+    selectors: Sequence[ObjectSelector],
+    versions: Mapping[str, int],
+    find_unwanted: Callable[[str, list[str]], Collection[str]],
 ) -> dict[ObjectSelector, list[dict[str, Any]]]:
-    """Return the documents that each selector matches.
+    """Return the documents of each selector that matches anything.
+
+    `find_unwanted` takes a kind and the matching names, and returns those to leave undecoded.
 
     The document of an extension's row has its bytes as `row`, and its table's entry in `versions`.
 
@@ -84,17 +89,21 @@ def select_documents(
                 f"{kind} is the data of snapshot hooks, whose rows cannot be restored one by one",
                 hint="restore the whole state; see: heroctl snapshot restore --help",
             )
-    rows = {kind: dict(_list_rows(side, kind)) for kind in kinds}
+    selected: dict[ObjectSelector, list[dict[str, Any]]] = {}
 
-    def build(kind: str, name: str) -> dict[str, Any]:
+    def build(kind: str, name: str, row: bytes) -> dict[str, Any]:
         if kind in KIND_TABLES:
-            return build_document(side, kind, name, rows[kind][name])
-        return {"kind": kind, "name": name, "row": rows[kind][name], "version": versions[kind]}
+            return build_document(side, kind, name, row)
+        return {"kind": kind, "name": name, "row": row, "version": versions[kind]}
 
-    return {
-        selector: [build(selector.kind, name) for name in selector.select(rows[selector.kind])]
-        for selector in selectors
-    }
+    for kind in kinds:
+        rows = dict(_list_rows(side, kind))
+        matches = {each: each.select(rows) for each in selectors if each.kind == kind}
+        unwanted = find_unwanted(kind, sorted(set().union(*matches.values())))
+        for selector in filter(matches.get, matches):
+            names = (name for name in matches[selector] if name not in unwanted)
+            selected[selector] = [build(kind, name, rows[name]) for name in names]
+    return {selector: selected[selector] for selector in selectors if selector in selected}
 
 
 def _is_saved_copy(side: DiffSide, table: str) -> bool:

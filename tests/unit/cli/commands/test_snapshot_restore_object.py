@@ -6,10 +6,12 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from heroctl_core import Rule
+from heroctl_core.recovery.planning import objects
 from tests.harness.in_memory.memory_node import ServedNode
 
 
@@ -202,3 +204,13 @@ def test_allocation_is_not_restored_or_applied_without_write_on_operator(
     ):
         assert (done.code, "needs write on operator" in done.err) == (5, True), done.err
     assert served.node.settings.get(name).value == 2
+
+
+def test_only_deleted_objects_are_decoded(
+    restore_object: Any, served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    build = Mock(wraps=objects.build_document)
+    monkeypatch.setattr(objects, "build_document", build)
+    served.node.settings.delete("shop/limits")
+    assert restore_object("--deleted", "--yes").code == 0
+    assert [call.args[1:3] for call in build.call_args_list] == [("setting", "shop/limits")]
