@@ -15,7 +15,7 @@ from heroctl_core.client.values import watch_changed_names
 from heroctl_core.errors import HeroctlError
 
 from ..terminal import output, signals
-from .selection import Selector
+from .selection import Selector, SelectorIndex
 
 _RETRY_DELAY_S: Final = 1.0
 _MAX_RETRY_DELAY_S: Final = 30.0
@@ -32,17 +32,17 @@ class ChangeMonitor:
     def __init__(self, open_client: Callable[[], Client]) -> None:
         self._open_client = open_client
         self._context = click.get_current_context()
-        self._selectors: frozenset[Selector] = frozenset()
+        self._index = SelectorIndex(())
         self._watched_kinds: set[str] = set()
         self._changed = threading.Event()
 
     def select(self, selectors: Iterable[Selector]) -> None:
         """Replace the selection, and start watching any kind that is new."""
-        previous = self._selectors
-        self._selectors = frozenset(selectors)
-        if self._selectors - previous:
+        previous = self._index
+        self._index = SelectorIndex(selectors)
+        if self._index.selectors - previous.selectors:
             self._changed.set()  # Changes to these values have been ignored so far.
-        for kind in {selector.kind for selector in self._selectors} - self._watched_kinds:
+        for kind in {selector.kind for selector in self._index.selectors} - self._watched_kinds:
             self._watched_kinds.add(kind)
             threading.Thread(target=self._watch_kind, args=(kind,), daemon=True).start()
 
@@ -77,7 +77,7 @@ class ChangeMonitor:
 
     def _watch_kind(self, kind: str) -> None:
         def note_change(name: str | None) -> None:
-            if name is None or any(selector.matches(kind, name) for selector in self._selectors):
+            if name is None or self._index.find(kind, name):
                 self._changed.set()
 
         while True:

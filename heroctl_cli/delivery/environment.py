@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -13,7 +13,7 @@ from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.redaction import HIDDEN, is_plain_word
 from heroctl_core.errors import CommandRejected, UsageError
 
-from .selection import Selector, StoredValue
+from .selection import Selector, SelectorIndex, StoredValue
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -59,15 +59,19 @@ def assign_variables(
         NotFound: A name or a prefix selects nothing.
         Invalid: A value cannot become a variable. The message lists every such value.
     """
-    _check_sources_exist(sources, values)
+    mapped: dict[Selector, list[str]] = {}
+    for source in sources:
+        mapped.setdefault(source.selector, []).append(source.variable)
+    index = SelectorIndex(mapped)
+    _check_sources_exist(sources, index.group(values))
     assigned: dict[str, StoredValue] = {}
     errors: list[str] = []
     for value in values:
-        matching = [s for s in sources if s.selector.matches(value.kind, value.name)]
-        names = [source.variable for source in matching if source.variable]
-        if not names:
-            prefix = max((source.selector.name for source in matching), key=len)
-            name = variables.derive_variable_name(value.name.removeprefix(prefix), value.spelling)
+        selector = index.find(value.kind, value.name)[0]
+        names = mapped[selector]
+        if selector.is_prefix:
+            suffix = value.name.removeprefix(selector.name)
+            name = variables.derive_variable_name(suffix, value.spelling)
             errors += _find_derived_name_errors(value, name)
             names = [name]
         if b"\0" in value.data:
@@ -94,13 +98,8 @@ def _find_derived_name_errors(value: StoredValue, variable: str) -> Iterator[str
         yield f"{value} would set the protected variable {variable}: to allow that, add {option}"
 
 
-def _check_sources_exist(sources: Sequence[VariableSource], values: Sequence[StoredValue]) -> None:
+def _check_sources_exist(sources: Sequence[VariableSource], matched: Collection[Selector]) -> None:
     """Raise NotFound for a missing name, or for a prefix with neither secrets nor settings."""
-    matched = {
-        source.selector
-        for source in sources
-        if any(source.selector.matches(value.kind, value.name) for value in values)
-    }
     used_prefixes = {selector.name for selector in matched if selector.is_prefix}
     for source in sources:
         selector = source.selector

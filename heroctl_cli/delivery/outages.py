@@ -17,7 +17,7 @@ from heroctl_core.errors import HeroctlError, NoLeader, NotApplied, ReadOnly, Un
 
 from ..cluster import connection
 from ..terminal import output
-from .selection import Selector, StoredValue, read_stale_values, read_values
+from .selection import Selector, SelectorIndex, StoredValue, read_stale_values, read_values
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -119,7 +119,8 @@ class LaterReader:
                 raise NotApplied("the node became a new cluster while the values were being read")
         present = {(value.kind, value.name): cluster_id for value in values}
         absent = self._seen_in.keys() - present.keys()
-        missing = [key for key in absent if any(each.matches(*key) for each in selectors)]
+        index = SelectorIndex(selectors)
+        missing = [key for key in absent if index.find(*key)]
         if not is_restored and any(self._seen_in[key] != cluster_id for key in missing):
             raise NotApplied(
                 "the node belongs to a new cluster that lacks some of the values: restore a "

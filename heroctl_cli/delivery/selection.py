@@ -19,10 +19,28 @@ class Selector:
     name: str
     is_prefix: bool = False
 
-    def matches(self, kind: str, name: str) -> bool:
-        """Return whether this selects the given resource."""
-        is_match = name.startswith(self.name) if self.is_prefix else name == self.name
-        return kind == self.kind and is_match
+
+class SelectorIndex:
+    """Finds the selectors of a resource without comparing it with each of them."""
+
+    def __init__(self, selectors: Iterable[Selector]) -> None:
+        self.selectors = frozenset(selectors)
+        lengths = {len(each.name) for each in self.selectors if each.is_prefix}
+        self._prefix_lengths = sorted(lengths, reverse=True)
+
+    def find(self, kind: str, name: str) -> list[Selector]:
+        """Return the selectors of a resource: that of its name first, then the longest prefix."""
+        lengths = (length for length in self._prefix_lengths if length <= len(name))
+        prefixes = (Selector(kind, name[:length], is_prefix=True) for length in lengths)
+        return [each for each in (Selector(kind, name), *prefixes) if each in self.selectors]
+
+    def group(self, values: Iterable[StoredValue]) -> dict[Selector, list[StoredValue]]:
+        """Return the values of each selector that has any."""
+        groups: dict[Selector, list[StoredValue]] = {}
+        for value in values:
+            for selector in self.find(value.kind, value.name):
+                groups.setdefault(selector, []).append(value)
+        return groups
 
 
 @dataclass(frozen=True, slots=True)

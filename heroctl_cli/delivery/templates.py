@@ -21,7 +21,7 @@ from heroctl_core.base.redaction import HIDDEN
 from heroctl_core.base.variables import check_prefix
 from heroctl_core.errors import CommandRejected, ConfigError, HeroctlError, NotApplied, Unreachable
 
-from .selection import Selector, StoredValue
+from .selection import Selector, SelectorIndex, StoredValue
 
 _TEMPLATE_FILE_NAME: Final = "<template>"  # Jinja2 gives this name to a template's stack frames.
 _NO_DEFAULT: Final = object()
@@ -106,7 +106,7 @@ class ValueTemplate:
             content = self._render_once(selected, values, used)
             if content is not None:
                 self.selectors = set(used)
-                self.matched = _find_matched(self.selectors, values)
+                self.matched = set(SelectorIndex(used).group(values))
                 return content
             first_unread = next(i for i, selector in enumerate(used) if selector not in selected)
             needed.update(used[: first_unread + 1])
@@ -116,7 +116,7 @@ class ValueTemplate:
         self, selected: set[Selector], values: Sequence[StoredValue], used: list[Selector]
     ) -> bytes | None:
         """Append each selector to `used`, and return the content unless one was not selected."""
-        by_selector = {Selector(value.kind, value.name): value for value in values}
+        by_selector = SelectorIndex(selected).group(values)
         has_secrets = any(value.kind == "secret" for value in values)
 
         def note_name(name: str) -> str:
@@ -131,7 +131,7 @@ class ValueTemplate:
             if selector not in selected:
                 return _Placeholder()
             if selector in by_selector:
-                return _get_template_value(by_selector[selector])
+                return _get_template_value(by_selector[selector][0])
             if default is _NO_DEFAULT:
                 raise CommandRejected("not_found", f"{kind} {name} does not exist")
             return default
@@ -139,7 +139,7 @@ class ValueTemplate:
         def get_all(kind: str, prefix: str) -> dict[str, object]:
             prefix = check_prefix(note_name(str(prefix)))
             used.append(selector := Selector(kind, prefix, is_prefix=True))
-            matching = (value for value in values if selector.matches(value.kind, value.name))
+            matching = by_selector.get(selector, ())
             return {v.name.removeprefix(prefix): _get_template_value(v) for v in matching}
 
         try:
@@ -177,13 +177,6 @@ class ValueTemplate:
             if text not in self._text:
                 error.message = error.message.replace(text, HIDDEN)
                 error.hint = error.hint and error.hint.replace(text, HIDDEN)
-
-
-def _find_matched(selectors: set[Selector], values: Sequence[StoredValue]) -> set[Selector]:
-    """Return the selectors that select at least one of the values."""
-    names = selectors & {Selector(value.kind, value.name) for value in values}
-    prefixes = (selector for selector in selectors if selector.is_prefix)
-    return names | {each for each in prefixes if any(each.matches(v.kind, v.name) for v in values)}
 
 
 def _format_json(value: object, indent: int | None = None) -> str:
