@@ -10,6 +10,9 @@ from typing import Final, NamedTuple
 from .redaction import redact
 
 API_PORT: Final = 7100
+# With this Connection header, a client accepts `102 Processing`. A proxy, which may not understand
+# that response, does not pass the header on.
+PROGRESS_OPTION: Final = "heroctl-progress"
 WILDCARD_HOSTS: Final = ("0.0.0.0", "::")  # noqa: S104
 ADDRESS_RULE: Final = "HOST:PORT, as in 127.0.0.1:7101 or [::1]:7101"
 _API_URL_RULE: Final = f"https://HOST:PORT, as in https://10.0.0.1:{API_PORT}"

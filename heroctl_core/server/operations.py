@@ -21,6 +21,7 @@ from ..base.codec import unpack
 from ..base.formatting import describe_type
 from ..base.kinds import DOCUMENT_KINDS, TRANSACTIONAL_KINDS
 from ..base.redaction import is_plain_word
+from ..base.threads.cancellation import iter_cancellable, raise_if_cancelled
 from ..crypto.sealed import Keyring
 from ..errors import ArchiveError, CommandRejected, HeroctlError, NodeFault
 from ..raft.interface import AdminOperation, Member, NodeHeartbeats, RaftStatus, Renewal, Waiter
@@ -127,7 +128,7 @@ def parse_operations(
         raise CommandRejected(
             "too_large", f"the {request_kind} has {len(entries)} operations, the limit is {limit}"
         )
-    for number, entry in enumerate(entries, 1):
+    for number, entry in enumerate(iter_cancellable(entries), 1):
         label = f"operation {number}"
         action = _require_choice(entry, label, "action", actions.split())
         kind = entry.get("kind")
@@ -309,7 +310,9 @@ def check_operations(
     get_status = cache(lambda: node.status().raft)
     refused = {}
     # Ingress deletions come first, because another route may replace them in the same transaction.
-    for item in sorted(items, key=lambda each: (each.action, each.kind) != ("delete", "ingress")):
+    items.sort(key=lambda each: (each.action, each.kind) != ("delete", "ingress"))
+    for item in items:
+        raise_if_cancelled()
         try:
             if item.is_row:
                 part = row_operations.build_part(node, actor, item.action, item.kind, item.call)

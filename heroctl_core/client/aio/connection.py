@@ -8,6 +8,7 @@ import re
 from time import monotonic, monotonic_ns
 from typing import Final
 
+from ...base.addresses import PROGRESS_OPTION
 from ...base.formatting import describe_error
 from ...base.hidden_values import HiddenBytes
 from ...base.threads.forks import detect_fork
@@ -34,6 +35,7 @@ from .backend import SocketStream
 
 _LIST_HINT: Final = "the list had started: try again, or select fewer rows with a prefix"
 _EXCHANGE_ID: Final = re.compile(r"hc-\d+-[0-9a-f]+")
+_PROGRESS_HEADER: Final = f"Connection: {PROGRESS_OPTION}\r\n"
 _LARGE_BODY_BYTES: Final = 4096  # A larger request can take a noticeable time to upload.
 
 
@@ -52,6 +54,7 @@ class HttpConnection:
         self._parser = ResponseParser()
         self.is_new = True  # No request has used it yet.
         self._opened_s = monotonic()
+        self._progress_s = -math.inf  # When the node last reported that it is working.
         self._is_large_request = self._is_list = self._expects_events = False
         self._fork_count = detect_fork()
         self._exchange_id = ""  # The X-Request-Id of the last request, which a node sends back.
@@ -103,10 +106,10 @@ class HttpConnection:
             try:
                 await self.read_head(until_s)
             except ResponseOverdue:
-                # An upload that advances is not late, and a second one would only slow it down.
+                # An upload or a read that advances is not late, and a second one only adds work.
                 ack_age_s = self._stream.get_ack_age_s() if self._is_large_request else math.inf
                 now_s = monotonic()
-                until_s = min(now_s - ack_age_s + timeout_s, tries.until_s)
+                until_s = min(max(now_s - ack_age_s, self._progress_s) + timeout_s, tries.until_s)
                 if until_s <= now_s:
                     raise
         if not self._parser.is_complete:
@@ -181,7 +184,7 @@ class HttpConnection:
         length_header = f"Content-Length: {body_bytes}\r\n" if call.method != "GET" else ""
         self._exchange_id = f"hc-{os.getpid()}-{monotonic_ns():x}"
         lines = f"{self._credentials.build_headers(self.node)}X-Request-Id: {self._exchange_id}\r\n"
-        lines += f"{call.headers}{length_header}"
+        lines += f"{call.headers}{length_header}{'' if call.is_batchable else _PROGRESS_HEADER}"
         text = f"{call.method} {self.node.url.base_path}{call.target} HTTP/1.1\r\n{lines}\r\n"
         return HiddenBytes(text.encode())  # It contains the token.
 
@@ -211,6 +214,8 @@ class HttpConnection:
         """Read the status and the headers of the response."""
         while self._parser.head is None:
             await self._receive_into_parser(until_s - monotonic())
+            if self._parser.is_continued:
+                self._progress_s = monotonic()
         # A proxy may drop the id or replace it with its own, which proves nothing.
         echo = self._parser.head.headers.get("x-request-id", "")
         if echo != self._exchange_id and _EXCHANGE_ID.fullmatch(echo):

@@ -17,6 +17,7 @@ from itertools import islice
 from typing import Final, cast
 
 from ... import limits
+from ...base.addresses import PROGRESS_OPTION
 from ...base.shares import exceeds_share
 from ...config.model import Limits
 from ...errors import Overloaded, UsageError
@@ -38,6 +39,7 @@ _BODY_TIMEOUT_S: Final = 30.0
 _HALF_CLOSE_TIMEOUT_S: Final = 10.0
 _DISCARD_TIMEOUT_S: Final = 10.0
 _REFUSAL_INTERVAL_S: Final = 0.5
+_PROGRESS_INTERVAL_S: Final = 0.25  # A client tries another node after a silent second.
 
 
 class ApiConnection(asyncio.BufferedProtocol):
@@ -60,7 +62,8 @@ class ApiConnection(asyncio.BufferedProtocol):
         self.is_closed = False
         self._half_closed_at_s = math.inf
         self.caller = ""  # The name of the most recent caller; empty until one authenticates.
-        self._next_refusal_s = 0.0
+        self._next_refusal_s = self._progress_due_s = 0.0
+        self._progress_request: IncomingRequest | None = None  # The request that is timed.
         self.on_close: Callable[[], object] = lambda: None
         self.deadline_s = manager.compute_idle_deadline_s()
 
@@ -114,9 +117,27 @@ class ApiConnection(asyncio.BufferedProtocol):
 
         A client that has disconnected looks the same as one that has only stopped sending, so a
         half-closed connection counts as open for a limited time. This method is thread-safe.
+
+        A read calls it as it advances, so it also sends `102 Processing` from time to time. The
+        client would otherwise take a busy node for a dead one, and repeat the read elsewhere.
         """
-        if self.is_closed or self._manager.now_s() - self._half_closed_at_s > _HALF_CLOSE_TIMEOUT_S:
+        now_s = self._manager.now_s()
+        if self.is_closed or now_s - self._half_closed_at_s > _HALF_CLOSE_TIMEOUT_S:
             raise ConnectionError("the client disconnected")
+        request = self._active_request
+        if request is None or request.headers.get("connection") != PROGRESS_OPTION:
+            return
+        if request is not self._progress_request:
+            self._progress_request = request
+        elif now_s < self._progress_due_s:
+            return
+        else:
+            self._manager.call_from_thread(self._send_progress, request)
+        self._progress_due_s = now_s + _PROGRESS_INTERVAL_S
+
+    def _send_progress(self, request: IncomingRequest) -> None:
+        if not (request.is_answered or request.is_streaming):
+            self.write(b"HTTP/1.1 102 Processing\r\n\r\n")
 
     # -- Request lifecycle
 
@@ -303,6 +324,7 @@ class ApiConnectionManager:
         self._loop = asyncio.get_running_loop()
         self.now_s = self._loop.time
         self.call_soon = self._loop.call_soon
+        self.call_from_thread = self._loop.call_soon_threadsafe
         self._deadline_timer = self._loop.call_later(
             _DEADLINE_CHECK_INTERVAL_S, self._enforce_deadlines
         )

@@ -367,10 +367,10 @@ class RequestDispatcher:
             call = exchange.build_call(names, body)
             if call.expect is not None and not route.is_conditional:
                 raise UsageError("If-Match and If-None-Match are not supported by this route")
-            if exchange.request.method == "GET":
+            if route.is_bound and exchange.request.method != "GET":
+                check = self._raise_if_closing  # It may wait for a listing of any length.
+            elif route.is_read:
                 check = exchange.request.connection.check_client_connected
-            elif route.is_bound:  # It may wait for a listing of any length.
-                check = self._raise_if_closing
             else:  # A write completes even if the client disconnects.
                 return route.run(self._node, exchange.actor, call)
             with cancellation_scope(check):

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import random
 import select
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +29,8 @@ from heroctl_core import (
     Unreachable,
 )
 from heroctl_core.base import portable
+from heroctl_core.base.addresses import PROGRESS_OPTION
+from heroctl_core.base.threads.cancellation import raise_if_cancelled
 from heroctl_core.client import aio, blocking, retry
 from heroctl_core.client.dialing import NodeAddress
 from heroctl_core.client.retry import RetryState
@@ -519,3 +524,47 @@ def test_frozen_node_drops_a_write_that_the_client_has_completed_elsewhere(
     rig.connect(served.address)
     rig.cp.jobs.put("later", {})
     assert rig.node.jobs.get(rig.name, default=None) is None
+
+
+def test_read_that_advances_is_not_sent_to_another_node(rig: Rig) -> None:
+    """The client's clock passes many timeouts, but none between two reports of the node."""
+    clock_s = [time.monotonic()]
+    reports = threading.Semaphore(0)
+    receive = rig.package.backend.SocketStream.receive
+
+    def expire_after_report(timeout_s: float) -> float:
+        if timeout_s <= 0:
+            raise TimeoutError
+        clock_s[0] += 0.4 * SHORT_S
+        reports.release()
+        return DEADLINE_S
+
+    def read_slowly(*_: object, **__: object) -> list[object]:
+        for _step in range(10):
+            assert reports.acquire(timeout=DEADLINE_S)
+            raise_if_cancelled()
+        return []
+
+    rig.patch(rig.package.connection, "monotonic", lambda: clock_s[0])
+    rig.patch(
+        rig.package.backend.SocketStream,
+        "receive",
+        lambda stream, timeout_s: receive(stream, expire_after_report(timeout_s)),
+    )
+    rig.patch("heroctl_core.server.http.connection._PROGRESS_INTERVAL_S", 0)
+    rig.patch(rig.node.jobs, "page", read_slowly)
+    assert rig.start(rig.cp.get, "/v1/jobs").result(DEADLINE_S).body["items"] == []
+    assert rig.a.responses[0].received.count(b"102 Processing") == 10
+    assert not rig.b.requests
+
+
+@pytest.mark.parametrize("option", ["keep-alive", PROGRESS_OPTION])
+def test_check_reports_progress_only_to_a_client_that_asks(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, option: str
+) -> None:
+    monkeypatch.setattr("heroctl_core.server.http.connection._PROGRESS_INTERVAL_S", 0)
+    body = json.dumps({"operations": [{"action": "delete", "kind": "job", "name": "web"}]})
+    headers = {"Authorization": f"Bearer {served.token()}", "Content-Type": "application/json"}
+    with closing(HTTPConnection(served.address, timeout=DEADLINE_S)) as connection:
+        connection.request("POST", "/v1/check", body, headers | {"Connection": option})
+        assert connection.getresponse().status == (102 if option == PROGRESS_OPTION else 200)
