@@ -82,7 +82,7 @@ def _prepare(stack: ExitStack, rows: Rows, prefixes: list[str], expected: int) -
     nodes = stack.enter_context(serving(1, limits=LIMITS))
     (name,) = nodes.names
     with Client(f"unix:{nodes.socket(name)}") as local:
-        token = local.acl.bootstrap().text
+        token = local.request("POST", "/v1/acl/bootstrap", body={}).body["token"]
     client = stack.enter_context(Client(nodes.api(name), token=token))
     settings = client.settings
     for start in range(0, len(rows), step):
