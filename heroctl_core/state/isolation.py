@@ -12,10 +12,13 @@ is no lock, so readers never wait and never delay the apply thread.
 from __future__ import annotations
 
 import zlib
+from itertools import chain
 from typing import Final
 
 from .table_view import PART_COUNT, Part, part_index_for_key
 from .tables import Table
+
+_PEEK_ROWS: Final = 32
 
 
 class TableTotals:
@@ -98,6 +101,28 @@ class CommittedState:
             totals = checkpoint.old_totals.get(kind, live_totals)
             if self.checkpoint is checkpoint:
                 return totals
+
+    def peek_range(
+        self, kind: str, prefix: str, after: str | None, limit: int
+    ) -> tuple[list[tuple[str, bytes]], int] | None:
+        """Return the first rows of a key range, and the number of all rows under `prefix`.
+
+        They are from one revision. The result is None if that cannot be done quickly, because there
+        are many rows, the keys have yet to be sorted, or a command has interfered.
+        """
+        checkpoint = self.checkpoint
+        table = checkpoint.tables[kind]
+        order = table.journal.derive_order(table.change_count, table.get, _PEEK_ROWS)
+        if order is None:
+            return None
+        span = order.find_range(prefix, after)[:limit]
+        keys = () if len(span) > _PEEK_ROWS else chain.from_iterable(order.iter_slices(span))
+        rows = [(key, table.get(key) or b"") for key in keys]
+        if kind in checkpoint.old_totals or self.checkpoint is not checkpoint:
+            return None
+        table.journal.keep(order)
+        total = len(span) if after is None and len(span) < limit else len(order.find_range(prefix))
+        return (rows, total) if len(rows) == len(span) else None
 
     def copy_rows(self, kind: str) -> dict[str, bytes]:
         """Return the rows of a table. Each is committed, but they may be of different revisions."""

@@ -13,6 +13,7 @@ from dataclasses import replace
 from itertools import groupby
 from operator import itemgetter
 
+from .key_order import KeyJournal
 from .table_view import TableView, build_sorted_key_caches, part_index_for_key
 from .tables import STAGED, Table
 
@@ -55,7 +56,7 @@ def share_rows(
 def share_table(table: TableView, held: Mapping[str, TableView]) -> TableView:
     """Return a copy of `table` that uses the objects in `held` where they are equal."""
     parts = [dict(share_records(table.kind, part.items(), held)) for part in table.parts]
-    return replace(table, parts=parts, orders=build_sorted_key_caches())
+    return replace(table, parts=parts, orders=build_sorted_key_caches(), _journal=KeyJournal())
 
 
 def _replace_equal_records(records: _Records, table: TableView) -> Iterator[tuple[str, bytes]]:

@@ -17,6 +17,7 @@ from hashlib import sha256
 from itertools import islice
 from typing import Final
 
+from .key_order import KeyJournal
 from .table_view import (
     NO_KEYS,
     PART_COUNT,
@@ -31,6 +32,7 @@ FINGERPRINT_MASK: Final = (1 << 256) - 1  # Fingerprints are sums modulo 2^256.
 STAGED: Final = "staged-"  # the name prefix of tables that a restore has not yet committed
 _FILL_ROWS: Final = 500
 _HASH_STEP_BYTES: Final = 2047
+_NOTED_KEYS: Final = 4096  # The journal keeps this many changes, and a quarter as many as rows.
 
 
 def row_digest(kind: str, key: str, row: bytes) -> int:
@@ -85,7 +87,7 @@ class Table:
 
     __slots__ = (
         *("_digest_prefix", "_orders", "_shared", "_views"),
-        *("count", "fingerprint", "kind", "parts", "size_bytes", "version"),
+        *("count", "fingerprint", "journal", "kind", "parts", "size_bytes", "version"),
     )
 
     def __init__(self, kind: str) -> None:
@@ -93,6 +95,7 @@ class Table:
         self._digest_prefix = _digest_prefix(kind)
         self.parts: list[Part] = [{} for _ in range(PART_COUNT)]
         self._orders = [NO_KEYS] * PART_COUNT
+        self.journal = KeyJournal()
         self.count = self.size_bytes = 0  # The size counts rows but not keys.
         self.fingerprint = 0
         self.version = 0  # the newest extension version that wrote here; 0 if built in or unknown
@@ -105,6 +108,7 @@ class Table:
         table = Table(view.kind)
         table.parts = view.parts.copy()
         table._orders = list(view.orders or build_sorted_key_caches())
+        table.journal = KeyJournal(view._get_order)
         table.count = view.count
         table.fingerprint = view.fingerprint
         table.version = view.version
@@ -133,7 +137,7 @@ class Table:
         change = _hash_to_integer(head + row)
         if old is None:
             self.count += 1
-            self._orders[part_index] = SortedKeys()
+            self._note_changed_key(part_index, key)
         else:
             change -= _hash_to_integer(head + old)
             self.size_bytes -= len(old)
@@ -162,6 +166,7 @@ class Table:
                     raise ValueError(f"{self.kind} {key} appears twice")
                 part[key] = row
             self.count += len(batch)
+            self.journal.forget(len(self.journal.notes[1]) + len(batch))
             self.size_bytes += sum([len(row) for _, row in batch])
             if fingerprint is None:
                 digest_total += sum_row_digests(self.kind, batch)
@@ -171,7 +176,7 @@ class Table:
         """Delete an existing row and return its content."""
         part_index = part_index_for_key(key)
         old = self._get_writable_part(part_index).pop(key)
-        self._orders[part_index] = SortedKeys()
+        self._note_changed_key(part_index, key)
         self.count -= 1
         self.size_bytes -= len(old)
         self.fingerprint = (self.fingerprint - row_digest(self.kind, key, old)) & FINGERPRINT_MASK
@@ -188,7 +193,21 @@ class Table:
         """Return a view without copy-on-write protection, valid only until the next write."""
         parts = self.parts.copy()
         orders = self._orders.copy()
-        return TableView(self.kind, parts, self.count, self.fingerprint, self.version, orders)
+        totals = self.count, self.fingerprint, self.version
+        return TableView(self.kind, parts, *totals, orders, True, self.journal, self.change_count)
+
+    @property
+    def change_count(self) -> int:
+        """The number of keys that have been added or removed."""
+        forgotten, keys = self.journal.notes
+        return forgotten + len(keys)
+
+    def _note_changed_key(self, part_index: int, key: str) -> None:
+        self._orders[part_index] = SortedKeys()
+        keys = self.journal.notes[1]
+        keys.append(key)
+        if len(keys) > 2 * _NOTED_KEYS + self.count // 2:
+            self.journal.forget(len(keys) // 2)
 
     def _get_writable_part(self, part_index: int) -> Part:
         """Return one of the table's dicts for writing, copying it first if a reader shares it."""

@@ -82,9 +82,9 @@ def test_each_view_lists_its_own_rows_after_random_changes() -> None:
 
 
 def test_write_invalidates_only_the_order_of_its_shard() -> None:
-    """Otherwise each page of a list would sort all rows."""
+    """Otherwise each snapshot would sort all rows."""
     table = make_table(2000)
-    for _ in table.view().by_name():
+    for _ in table.view().items():
         pass
     table.put("job-0001", b"another row under a key that is there")
     assert None not in [order.keys for order in table.view().orders]
@@ -123,19 +123,6 @@ def test_read_during_a_write_corrupts_no_view() -> None:
             break
     else:
         pytest.fail("a write has no end")
-
-
-def test_current_rows_sorts_only_changed_shards(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise each extension call that lists a few rows would sort all of them."""
-    machine = StateMachine()
-    table = machine._rows.tables["jobs"]
-    table.bulk_load((f"job-{number}", b"row") for number in range(5000))
-    assert table.view().count_with_prefix("job-49") == 111
-    table.put("job-49x", b"row")
-    parts: list[object] = []
-    monkeypatch.setattr(table_view, "sorted", lambda p: parts.append(p) or sorted(p), raising=False)
-    assert table.current_rows().count_with_prefix("job-49") == 112
-    assert len(parts) == 1
 
 
 def test_shard_is_copied_only_while_a_view_is_alive() -> None:
