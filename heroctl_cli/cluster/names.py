@@ -9,13 +9,11 @@ import re
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from difflib import get_close_matches
 from functools import wraps
 from types import FrameType
 from typing import Any, Final, TypeVar, cast
 
 import click
-from click.shell_completion import CompletionItem
 
 from heroctl_core import Client
 from heroctl_core.base import portable
@@ -49,10 +47,10 @@ def add_name_argument(
 
     def complete_resource_name(
         context: click.Context, _: click.Parameter, prefix: str
-    ) -> list[CompletionItem]:
+    ) -> list[str]:
         with context.scope(cleanup=False):
             return [
-                CompletionItem(name)
+                name
                 for name in _fetch_resource_names(kind, prefix)
                 if not _SHELL_METACHARACTER.search(name)
             ]
@@ -93,6 +91,8 @@ def _find_similar_names(kind: str, name: str) -> list[str]:
 
     Return an empty list if `name` exists, because the error was then about something else.
     """
+    from difflib import get_close_matches
+
     names = _fetch_resource_names(kind, name[:1])
     return [] if name in names else get_close_matches(name, names)
 

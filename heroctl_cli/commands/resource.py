@@ -41,8 +41,6 @@ from ..cluster import connection
 from ..cluster.names import add_name_argument
 from ..cluster.pages import fetch_pages
 from ..documents import reading
-from ..documents.checks import put_documents, write_document
-from ..documents.plan import plan_step
 from ..documents.single import (
     PutCommand,
     add_inline_value_options,
@@ -50,7 +48,6 @@ from ..documents.single import (
     describe_dropped_jobs,
     write_secret_value,
 )
-from ..documents.volume_warnings import describe_left_data
 from ..terminal import output
 
 if TYPE_CHECKING:
@@ -223,6 +220,8 @@ def _build_put_command(kind: str) -> click.Command:
     def run_put(
         addr: str | None, sources: tuple[str, ...], expect: int | None, **options: str | None
     ) -> None:
+        from ..documents.checks import put_documents, write_document
+
         inline_document = build_inline_document(kind, sources, options)
         documents = (
             [inline_document]
@@ -233,7 +232,7 @@ def _build_put_command(kind: str) -> click.Command:
         write = write_secret_value if inline_document and kind == "secret" else write_document
         with connection.connect(addr) as client:
             warnings = [] if inline_document else describe_dropped_jobs(client, documents)
-            warnings += describe_left_data(client, documents)
+            warnings += _describe_left_data(kind, client, documents)
             put_documents(client, documents, print_written_resources, expect=expect, write=write)
         for warning in warnings:
             output.warn(warning)
@@ -241,6 +240,20 @@ def _build_put_command(kind: str) -> click.Command:
     if kind in ("secret", "setting"):
         add_inline_value_options(run_put, kind)
     return run_put
+
+
+def _describe_left_data(
+    kind: str,
+    client: Client,
+    documents: Iterable[reading.ResourceDocument] = (),
+    deleted_jobs: Iterable[str] = (),
+) -> list[str]:
+    """Warn about the volumes of jobs, without importing their classes for the other kinds."""
+    if kind != "job":
+        return []
+    from ..documents.volume_warnings import describe_left_data
+
+    return describe_left_data(client, documents, deleted_jobs)
 
 
 def check_expect_has_one_document(expect: int | None, documents: Sized) -> None:
@@ -293,7 +306,7 @@ def _build_delete_command(kind: str) -> click.Command:
             _warn_if_last_token(addr, name)
         output.confirm(f"delete {kind} {name}?", yes=yes)
         with connection.connect(addr) as client:
-            warnings = describe_left_data(client, deleted_jobs=[name]) if kind == "job" else []
+            warnings = _describe_left_data(kind, client, deleted_jobs=[name])
             response = TypedApi(client).select_kind(kind).delete(name, expect)
         for warning in warnings:
             output.warn(warning)
@@ -340,7 +353,9 @@ def _build_edit_command(kind: str) -> click.Command:
     @connection.add_connection_options
     def run_edit(addr: str | None, name: str) -> None:
         # Imported here so that other commands start faster.
+        from ..documents.checks import write_document
         from ..documents.editor import EditorDraft
+        from ..documents.plan import plan_step
 
         with connection.connect(addr) as client:
             current = TypedApi(client).select_kind(kind).get(name)
@@ -349,7 +364,7 @@ def _build_edit_command(kind: str) -> click.Command:
                 document = draft.run_editor()
                 is_same = plan_step(document, current).action == "unchanged"
                 if not is_same:
-                    for warning in describe_left_data(client, [document]):
+                    for warning in _describe_left_data(kind, client, [document]):
                         output.warn(warning)
                     revision = write_document(client, document, expect=revision)["revision"]
         outcome = "unchanged" if is_same else f"revision {revision}"

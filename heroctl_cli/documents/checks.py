@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Sequence, Set
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from heroctl_core import Client, limits, parse_problem
 from heroctl_core.base.batching import split_into_batches
@@ -22,7 +22,9 @@ from ..cluster.rows import ProgressCallback, RowKey, ignore_progress
 from ..terminal import output
 from . import reading
 from .extension_rows import encode_body
-from .plan import PlanStep
+
+if TYPE_CHECKING:
+    from .plan import PlanStep
 
 _MAX_ERRORS_SHOWN: Final = 20
 _REQUEST_BYTES: Final = limits.API_BODY_BYTES - limits.KIB
@@ -175,6 +177,8 @@ def put_documents(
     which is never shown again.
     """
     if len(documents) > 1:
+        from .plan import PlanStep  # A single write starts faster without this import.
+
         validate_steps(client, [PlanStep("create", d.kind, d.name, document=d) for d in documents])
     written: list[dict[str, Any]] = []
     try:

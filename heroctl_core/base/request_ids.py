@@ -10,7 +10,6 @@ A node recognizes a client's own ids by `CLIENT_ID_PREFIX`.
 from __future__ import annotations
 
 import re
-from hashlib import sha256
 from typing import Final
 
 from ..errors import CommandRejected
@@ -38,6 +37,8 @@ def request_id_from_key(key: str) -> bytes | None:
         return GeneratedId(request_id) if request_id.startswith(CLIENT_ID_PREFIX) else request_id
     if not _KEY.fullmatch(key):
         return None
+    from hashlib import sha256  # This loads OpenSSL, which most commands do not need.
+
     # An id starts with a timestamp. No node reads one that starts with 0xff as a recent time.
     return b"\xff" + sha256(key.encode()).digest()[:15]
 
