@@ -49,6 +49,7 @@ _POLICY: Final = RetentionPolicy.from_config(Backup(continuous=Continuous()))
 _MINUTE_MS: Final = 60_000
 _DAYS_WITH_METRICS: Final = 7
 _FULL_LINEAGES: Final = 50
+_STEADY_ROWS: Final = 50
 _SERIES: Final[tuple[tuple[str, dict[str, str]], ...]] = (
     ("heroctl_backup_exposure_seconds", {"dest": "s3-1"}),
     ("heroctl_disk_free_bytes", {"node": _NODE}),
@@ -128,6 +129,15 @@ def generate_objects(
     yield service.build_final_sign()
 
 
+def generate_steady_objects(
+    snapshots: int, segments: int, key: BackupKey, spool: Path, now_ms: int
+) -> Iterator[GeneratedObject]:
+    """Yield the objects of a service that was never redeployed. None of them has expired."""
+    founded_ms = now_ms - (_POLICY.days - 1) * DAY_MS
+    service = _SimulatedService(DeployHistory(deploys=0), key, spool, founded_ms)
+    return service.run_steadily(snapshots, segments, now_ms - _MINUTE_MS)
+
+
 class _SimulatedService:
     """The state of the service, which passes from one generation to the next."""
 
@@ -181,6 +191,22 @@ class _SimulatedService:
             if is_busy and number == 0 and generation % per_day == per_day // 2:
                 yield self._build_snapshot()  # This is the daily one.
         self._ends.append((self._timeline, after))
+
+    def run_steadily(self, snapshots: int, segments: int, end_ms: int) -> Iterator[GeneratedObject]:
+        """Yield snapshots until `end_ms`, and the change segments of the recovery window."""
+        self._begin_generation(1)
+        step_ms = (end_ms - self._founded_ms) // snapshots
+        snapshot_times = {self._founded_ms + number * step_ms for number in range(snapshots)}
+        window_ms = _POLICY.changes_days * DAY_MS
+        write_times = {end_ms - number * window_ms // segments for number in range(segments)}
+        for number, time_ms in enumerate(sorted(snapshot_times | write_times)):
+            self._clock.set_time_ms(time_ms)
+            after = self._machine.revision
+            self._catalogue.settings.put(f"row/{number % _STEADY_ROWS}", number)
+            if time_ms > end_ms - window_ms - step_ms:
+                yield self._build_segment(after)
+            if time_ms in snapshot_times:
+                yield self._build_snapshot()
 
     def build_final_sign(self) -> GeneratedObject:
         """Return the sign of life that the last generation leaves."""

@@ -72,6 +72,7 @@ RUNS: Final = {
     "slow_bucket": SmallRun(),
     "snapshot": SmallRun(),
     "startup": SmallRun(),
+    "sweep": SmallRun(),
     "upload": SmallRun(),
 }
 
