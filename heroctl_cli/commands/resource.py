@@ -21,7 +21,7 @@ import click
 
 from heroctl_core import Client, ServerSentEvent
 from heroctl_core.base.formatting import format_count, shell_quote
-from heroctl_core.base.kinds import KINDS
+from heroctl_core.base.kinds import KINDS, TRANSACTIONAL_KINDS
 from heroctl_core.base.variables import encode_value
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import (
@@ -233,7 +233,14 @@ def _build_put_command(kind: str) -> click.Command:
         with connection.connect(addr) as client:
             warnings = [] if inline_document else describe_dropped_jobs(client, documents)
             warnings += _describe_left_data(kind, client, documents)
-            put_documents(client, documents, print_written_resources, expect=expect, write=write)
+            if len(documents) > 1 and kind in TRANSACTIONAL_KINDS:
+                from ..documents.applying import put_in_transactions  # This import is slow.
+
+                put_in_transactions(client, documents, print_written_resources)
+            else:
+                put_documents(
+                    client, documents, print_written_resources, expect=expect, write=write
+                )
         for warning in warnings:
             output.warn(warning)
 

@@ -306,3 +306,12 @@ def test_since_after_until_is_rejected(cli: Any, served: ServedNode) -> None:
     """An empty result would wrongly suggest that there were no samples."""
     refused = cli("metrics", "get", "cpu", "--since", "1h", "--until", "2h")
     assert refused.code == 2 and "is after --until" in refused.err
+
+
+def test_put_writes_several_documents_in_one_transaction(
+    cli: Callable[..., Any], served: ServedNode
+) -> None:
+    documents = json.dumps([{"name": name, "value": 1} for name in "ab"])
+    revision = served.node.revision + 1
+    done = cli("setting", "put", "-f", "-", stdin=documents)
+    assert done.out == f"setting a: revision {revision}\nsetting b: revision {revision}\n"
