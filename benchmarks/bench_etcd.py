@@ -27,6 +27,7 @@ from typing import Final
 from benchmarks.helpers import (
     catch_up_workload,
     client_workloads,
+    command_workloads,
     delete_workload,
     etcd,
     etcd_grpc,
@@ -141,8 +142,28 @@ ROWS: Final = {
         at_most=3,
     ),
     "return": Row(
-        "a restarted node catches up", "s", catch_up_workload.prepare_catch_up, 3, at_most=2.5
+        "a restarted node catches up", "s", catch_up_workload.prepare_catch_up, 5, at_most=2.2
     ),
+    "command": Row(
+        "CPU of heroctl setting get",
+        "ms",
+        command_workloads.prepare_command,
+        31,
+        at_most=2,
+        reference="imports",
+    ),
+    **{
+        output + suffix: Row(
+            f"CPU of setting list -o {output}, {rows}",
+            "ms",
+            partial(command_workloads.prepare_list, output, is_large=bool(suffix)),
+            5,
+            at_most=2,
+            reference="json",
+        )
+        for output in ("table", "yaml")
+        for suffix, rows in (("", "small rows"), ("_large", "large rows"))
+    },
 }
 _DETAILS: Final = {
     "client_cpu_us": ("CPU of the client", "µs/op"),
