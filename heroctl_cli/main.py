@@ -13,16 +13,18 @@ import sys
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
-import click
-
-from heroctl_core.base.deferred import LazyPattern
 from heroctl_core.base.interpreter import suspend_gc
-from heroctl_core.base.kinds import KINDS
-from heroctl_core.base.redaction import HIDDEN
-from heroctl_core.errors import HeroctlError, Interrupted, UsageError
 
-from .terminal import output, signals, streams, sudo
-from .terminal.sections import SectionedGroup, Sections
+with suspend_gc():
+    import click
+
+    from heroctl_core.base.deferred import LazyPattern
+    from heroctl_core.base.kinds import KINDS
+    from heroctl_core.base.redaction import HIDDEN
+    from heroctl_core.errors import HeroctlError, Interrupted, UsageError
+
+    from .terminal import output, signals, streams, sudo
+    from .terminal.sections import SectionedGroup, Sections
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem

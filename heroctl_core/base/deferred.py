@@ -8,11 +8,19 @@ from __future__ import annotations
 
 import dataclasses
 import re
+import sys
 from collections.abc import Callable
 from copy import copy
-from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
+from types import MemberDescriptorType
+from typing import TYPE_CHECKING, Any, Final, TypeVar, dataclass_transform
 
 T = TypeVar("T")
+_ALWAYS_GENERATED: Final = (
+    "__init__",
+    "__match_args__",
+    "__dataclass_fields__",
+    "__dataclass_params__",
+)
 
 
 class _LazyPattern:
@@ -32,76 +40,99 @@ else:
 
 
 @dataclass_transform(field_specifiers=(dataclasses.field,))
-def dataclass(
-    *,
-    frozen: bool = False,
-    eq: bool = True,
-    repr: bool = True,  # noqa: A002
-    unsafe_hash: bool = False,
-    slots: bool = False,
-    kw_only: bool = False,
-) -> Callable[[type[T]], type[T]]:
-    """Act like `dataclasses.dataclass`, but generate each method when it is first looked up."""
+def dataclass(**options: bool) -> Callable[[type[T]], type[T]]:
+    """Act like `dataclasses.dataclass`, but generate each attribute when it is first looked up.
+
+    Only classes with slots are deferred. Their methods cannot call `super()` without arguments.
+    """
+    if not options.get("slots") or options.get("order") or options.get("weakref_slot"):
+        return dataclasses.dataclass(**options)
+    is_frozen = options.get("frozen", False)
+    has_eq = options.get("eq", True)
+    is_hashable = options.get("unsafe_hash", has_eq and is_frozen)
+    optional = {"__repr__": options.get("repr", True), "__eq__": has_eq, "__hash__": is_hashable}
+    generated = [*_ALWAYS_GENERATED, *(name for name, is_wanted in optional.items() if is_wanted)]
 
     def decorate(cls: type[T]) -> type[T]:
-        own = {name for name, value in vars(cls).items() if value is not None}
-        has_frozen_base = frozen and dataclasses.is_dataclass(cls)
-        result: Any = dataclasses.dataclass(
-            init=False, repr=False, eq=False, frozen=has_frozen_base, slots=slots, kw_only=kw_only
-        )(cls)
-        is_hashable = unsafe_hash or (eq and frozen)
-        wanted = {"__init__": True, "__repr__": repr, "__eq__": eq, "__hash__": is_hashable}
-        for name, is_wanted in wanted.items():
-            if is_wanted and name not in own:
-                setattr(result, name, _DeferredMethod(result, name))
-        if eq and not is_hashable and "__hash__" not in own:
+        result, defaults = _add_slots(cls)
+        for name in generated:
+            if vars(cls).get(name) is None:
+                setattr(result, name, _DeferredAttribute(result, name, defaults, options))
+        if has_eq and not is_hashable and "__hash__" not in vars(cls):
             result.__hash__ = None
-        if frozen and not has_frozen_base:
+        if sys.version_info >= (3, 13):
+            result.__replace__ = dataclasses.replace
+        if is_frozen:
             _freeze(result)
-        parameters = result.__dataclass_params__
-        parameters.init = True
-        parameters.repr = repr
-        parameters.eq = eq
-        parameters.unsafe_hash = unsafe_hash
-        parameters.frozen = frozen
         return result  # type: ignore[no-any-return]
 
     return decorate
 
 
-class _DeferredMethod:
-    """A descriptor that replaces itself with the method that `dataclasses` generates."""
+def _add_slots(cls: Any) -> tuple[Any, dict[str, object]]:
+    """Return a copy of `cls` with slots, and the default or `Field` of each of its own fields."""
+    defaults = {
+        name: getattr(cls, name, dataclasses.MISSING)
+        for name, annotation in cls.__annotations__.items()
+        if "ClassVar" not in str(annotation)
+    }
+    inherited = {name for name, value in defaults.items() if type(value) is MemberDescriptorType}
+    defaults |= dict.fromkeys(inherited, dataclasses.MISSING)
+    inherited.update(*(vars(base).get("__slots__", ()) for base in cls.__mro__[1:-1]))
+    namespace = {**vars(cls), "__qualname__": cls.__qualname__}
+    for name in (*defaults, "__dict__", "__weakref__"):
+        namespace.pop(name, None)
+    namespace["__slots__"] = tuple(name for name in defaults if name not in inherited)
+    return type(cls)(cls.__name__, cls.__bases__, namespace), defaults
 
-    __slots__ = ("_cls", "_name")
 
-    def __init__(self, cls: Any, name: str) -> None:
+class _DeferredAttribute:
+    """A descriptor that replaces itself with the attribute that `dataclasses` generates."""
+
+    __slots__ = ("_cls", "_defaults", "_name", "_options")
+
+    def __init__(
+        self, cls: Any, name: str, defaults: dict[str, object], options: dict[str, bool]
+    ) -> None:
         self._cls = cls
         self._name = name
+        self._defaults = defaults
+        self._options = options
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
-        method = vars(_build_twin(self._cls, self._name))[self._name]
-        setattr(self._cls, self._name, method)
-        return method.__get__(instance, owner)
+        options = self._options
+        if self._name != "__dataclass_params__":  # Generate only what is needed now.
+            is_init = self._name == "__init__"
+            options = options | {
+                "init": is_init,
+                "repr": self._name == "__repr__",
+                "eq": self._name == "__eq__",
+                "unsafe_hash": self._name == "__hash__",
+                "frozen": is_init and options.get("frozen", False),
+                "slots": is_init,
+            }
+        value = vars(dataclasses.dataclass(**options)(self._build_twin()))[self._name]
+        setattr(self._cls, self._name, value)
+        return value.__get__(instance, owner) if callable(value) else value
 
-
-def _build_twin(cls: Any, method: str) -> type:
-    """Return an ordinary dataclass with the fields of `cls`, and with `method` generated."""
-    fields = dataclasses.fields(cls)
-    namespace: dict[str, Any] = {field.name: copy(field) for field in fields}
-    namespace["__annotations__"] = {field.name: field.type for field in fields}
-    for name in ("__module__", "__qualname__", "__doc__", "__post_init__"):
-        if hasattr(cls, name):
-            namespace[name] = getattr(cls, name)
-    is_init = method == "__init__"
-    return dataclasses.dataclass(
-        init=is_init,
-        repr=method == "__repr__",
-        eq=method == "__eq__",
-        unsafe_hash=method == "__hash__",
-        frozen=is_init and cls.__dataclass_params__.frozen,
-        # With slots, the class holds no defaults, so `__init__` must set even the excluded fields.
-        slots=is_init and not all(field.init for field in fields),
-    )(type(cls.__name__, (), namespace))
+    def _build_twin(self) -> type:
+        """Return a plain class that declares the same fields, including the inherited ones."""
+        cls = self._cls
+        namespace: dict[str, Any] = {}
+        annotations = {}
+        for base in filter(dataclasses.is_dataclass, reversed(cls.__mro__[1:-1])):
+            for field in dataclasses.fields(base):
+                namespace[field.name] = copy(field)
+                annotations[field.name] = field.type
+        for name, default in self._defaults.items():
+            is_field = isinstance(default, dataclasses.Field)
+            namespace[name] = copy(default) if is_field else dataclasses.field(default=default)
+            annotations[name] = cls.__annotations__[name]
+        for name in ("__module__", "__qualname__", "__post_init__"):
+            if hasattr(cls, name):
+                namespace[name] = getattr(cls, name)
+        # Without a docstring, `dataclass` would spend time on building one.
+        return type(cls.__name__, (), namespace | {"__annotations__": annotations, "__doc__": "-"})
 
 
 def _freeze(cls: Any) -> None:
@@ -121,10 +152,8 @@ def _freeze(cls: Any) -> None:
 
     cls.__setattr__ = set_attribute
     cls.__delattr__ = delete_attribute
-    if "__slots__" in vars(cls):  # Otherwise `copy` and `pickle` would assign to the fields.
-        for name, method in (("__getstate__", _get_state), ("__setstate__", _set_state)):
-            if name not in vars(cls):
-                setattr(cls, name, method)
+    cls.__getstate__ = _get_state  # Otherwise `copy` and `pickle` would assign to the fields.
+    cls.__setstate__ = _set_state
 
 
 def _get_state(instance: Any) -> list[object]:

@@ -60,23 +60,28 @@ class _PinnedFinder:
         return spec_from_file_location(fullname, loader.path, loader=loader)
 
 
-def _list_source_modules(package: Path) -> Iterator[tuple[str, str]]:
+def _list_source_modules(directory: str, package: str) -> Iterator[tuple[str, str]]:
     """Yield the name and path of each module, except those that also exist in compiled form."""
-    for directory, subdirectories, files in os.walk(package):
-        subdirectories[:] = [name for name in subdirectories if name != "__pycache__"]
-        parents = Path(directory).relative_to(package.parent).parts
-        compiled = {name.partition(".")[0] for name in files if name.endswith((".so", ".pyd"))}
-        for stem, suffix in map(os.path.splitext, files):
-            if suffix == ".py" and stem not in compiled:
-                parts = parents if stem == "__init__" else (*parents, stem)
-                yield ".".join(parts), f"{directory}{os.sep}{stem}.py"
+    try:
+        names = os.listdir(directory)  # noqa: PTH208 (pathlib would take most of the time.)
+    except OSError:
+        return
+    compiled = {name.partition(".")[0] for name in names if name.endswith((".so", ".pyd"))}
+    for name in names:
+        stem, _, suffix = name.partition(".")
+        module = package if stem == "__init__" else f"{package}.{stem}"
+        if suffix == "py" and stem not in compiled:
+            yield module, f"{directory}{os.sep}{name}"
+        elif not suffix and stem != "__pycache__":
+            yield from _list_source_modules(f"{directory}{os.sep}{name}", module)
 
 
 @cache
 def pin_code() -> None:
     """Make later imports of `heroctl_core` independent of its files. Repeated calls do nothing."""
     loaders = {}
-    for name, path in _list_source_modules(Path(__file__).parents[1]):
+    package = Path(__file__).parents[1]
+    for name, path in _list_source_modules(str(package), package.name):
         if name not in sys.modules:
             with suppress(OSError):  # An import that needs this file reports the error.
                 loaders[name] = _PinnedLoader(name, path)

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from ..backup.runs.save import SnapshotSaver
     from ..backup.stored_archives import StoredBackups
     from ..config.model import Config
+    from ..raft.interface import RaftStatus
     from ..recovery.restore_tests.service import RestoreTests
     from ..recovery.source.repository import BackupRepository
     from ..responses.cluster import ConfigCheckJson
@@ -396,6 +397,9 @@ class ControlPlane(NodeCoordination):
         from .monitoring.node_status import gather_status
 
         return gather_status(self._wiring)
+
+    def _get_raft_status(self) -> RaftStatus:
+        return self._runtime.status()
 
     def metrics_text(self, *, actor: Actor = OPERATOR) -> str:
         """Return this node's own metrics in the Prometheus text format, as `/metrics` serves them.

@@ -125,7 +125,8 @@ def _convert_typed_dict(declared: Any) -> JsonSchema:
 
 def any_of(*alternatives: object) -> Schema:
     """Return the type of a value that has one of several types."""
-    return Schema(anyOf=[*map(to_json_schema, alternatives)])
+    # The schemas are built on first use, so that they do not delay the start of a node.
+    return Schema(lambda: Schema(anyOf=[*map(to_json_schema, alternatives)]))
 
 
 def choice(*words: str) -> Schema:

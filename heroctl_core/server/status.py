@@ -17,7 +17,7 @@ from ..base.deferred import dataclass
 from ..base.formatting import format_count
 from ..base.recorded_phrases import UNREADABLE_RECOVERY_POINT
 from ..base.redaction import HIDDEN
-from ..raft.interface import Member, Mode, RaftStatus
+from ..raft.interface import Mode, RaftStatus
 from ..responses.backups import LagJson, RecoveryPointJson
 from ..responses.cluster import OptionalStatusJson, SizesJson, StatusJson, TlsJson
 from ..services.access_control.acl import ANONYMOUS
@@ -167,13 +167,12 @@ class Status:
     @property
     def leader(self) -> str | None:
         """The name of the leader, or None if no leader is known."""
-        leader = self._find_member(self.raft.leader_id)
-        return leader.name if leader else None
+        return find_leader_name(self.raft)
 
     @property
     def generation(self) -> int:
         """The current generation number, or 0 until the node's first start has completed."""
-        return self.raft.lineage[-1].number if self.raft.lineage else 0
+        return get_generation(self.raft)
 
     @property
     def age_s(self) -> float | None:
@@ -190,9 +189,6 @@ class Status:
     def warnings(self) -> list[str]:
         """All warnings that `heroctl status` shows."""
         return self.to_json()["warnings"]
-
-    def _find_member(self, member_id: str | None) -> Member | None:
-        return next((m for m in self.raft.members if m.member_id == member_id), None)
 
     def _serialize_recovery_point(self) -> RecoveryPointJson | None:
         """Return the recovery point, or None if the node has no basis for one.
@@ -361,3 +357,13 @@ def _hide_warnings_unless_permitted(
     if is_readable or not warnings:
         return list(warnings)
     return [f"{format_count(len(warnings), 'warning')} hidden: needs read permission on {resource}"]
+
+
+def find_leader_name(raft: RaftStatus) -> str | None:
+    """Return the name of the leader, or None if no leader is known."""
+    return next((m.name for m in raft.members if m.member_id == raft.leader_id), None)
+
+
+def get_generation(raft: RaftStatus) -> int:
+    """Return the generation number, or 0 until the node's first start has completed."""
+    return raft.lineage[-1].number if raft.lineage else 0

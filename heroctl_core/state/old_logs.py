@@ -16,21 +16,25 @@ forms checks `StateRows.command_version`. Beyond that, an old log may hold:
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from .. import limits
-from ..base.typed.plain_values import Converter, build_converter
 from ..errors import StateDefect
 from .compatibility import EFFECTS_VERSION
 from .extension_rules import convert_refusal, write_extension_changes
 from .extensions import CallRules, CallStamp, Extension, Refusal, is_extension_name, run_apply
 from .rows import RuleViolation, StateRows
 
+if TYPE_CHECKING:
+    from ..base.typed.plain_values import Converter
+
 LARGEST_ENTRY_BYTES: Final = limits.ENTRY_BYTES + limits.ENTRY_OVERHEAD_BYTES
 
 
 def build_old_converter(annotation: Any, rules: CallRules) -> Converter:
     """Build the converter with which a typed extension replays a call of 0.6.0 or 0.7.0."""
+    from ..base.typed.plain_values import build_converter  # Only typed extensions need this.
+
     return build_converter(annotation, is_init_only=rules is CallRules.OLDEST, is_legacy=True)
 
 

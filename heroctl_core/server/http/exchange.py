@@ -14,9 +14,10 @@ from urllib.parse import parse_qsl
 from wsgiref.handlers import format_date_time
 
 from ...errors import CommandRejected, HeroctlError, UsageError
+from ...raft.interface import RaftStatus
 from .. import wire
 from ..node_interface import ApiNode
-from ..status import Status
+from ..status import find_leader_name, get_generation
 from .auth import NO_ACTOR
 from .request import IncomingRequest, make_body_too_large_error
 
@@ -48,14 +49,14 @@ class NodeStateHeaders:
     def _refresh_node_status(self) -> None:
         now_s = time.monotonic()
         if now_s >= self._refresh_at_s:
-            self._headers = _build_status_headers(self._node.status())
+            self._headers = _build_status_headers(self._node._get_raft_status())
             self._refresh_at_s = now_s + _REFRESH_INTERVAL_S
 
 
-def _build_status_headers(status: Status) -> dict[str, str]:
+def _build_status_headers(raft: RaftStatus) -> dict[str, str]:
     return {
-        "X-Heroctl-Generation": str(status.generation),
-        "X-Heroctl-Leader": status.leader or "",
+        "X-Heroctl-Generation": str(get_generation(raft)),
+        "X-Heroctl-Leader": find_leader_name(raft) or "",
         "Cache-Control": "no-store",
         "Date": format_date_time(time.time()),
         "Server": "heroctl",  # No version is disclosed.

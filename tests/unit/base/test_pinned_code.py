@@ -59,5 +59,5 @@ def test_module_is_imported_without_a_free_file_descriptor(package: Path) -> Non
 
 def test_compiled_module_is_not_replaced_by_its_source(package: Path) -> None:
     (package / "inner/late.cpython-311-x86_64-linux-gnu.so").touch()
-    names = sorted(name for name, _ in pinned_code._list_source_modules(package))
+    names = sorted(name for name, _ in pinned_code._list_source_modules(str(package), package.name))
     assert names == ["pinned_example", "pinned_example.inner"]

@@ -52,6 +52,7 @@ NOT_NEEDED_TO_RESPOND = (
     *("heroctl_core.recovery.facts", "heroctl_core.recovery.planning.plan"),
     *("email", "heroctl_core.alerts.facts", "heroctl_core.server.metrics"),
     *("heroctl_core.client.wire", "heroctl_core.values.jobs.spec"),
+    *("heroctl_core.backup.health.protection", "heroctl_core.base.typed.plain_values"),
 )
 NOT_NEEDED_BY_RAFT = (
     *NOT_NEEDED_TO_RESPOND,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from heroctl_cli.terminal import output
+from heroctl_cli.terminal import output, tables
 
 ROWS = [
     ["NAME", "IMAGE", "LABELS", "REVISION"],
@@ -64,3 +64,13 @@ def test_very_narrow_terminal_gets_overlong_lines() -> None:
 def test_wide_characters_take_two_columns_and_accents_none() -> None:
     lines = output.format_table([["A", "B"], ["東京", "x"], ["e\u0301e", "y"]], None)
     assert lines == ["A     B", "東京  x", "e\u0301e    y"]
+
+
+def test_only_special_characters_of_short_cells_are_measured_and_only_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    measured: list[str] = []
+    monkeypatch.setattr(tables, "_measure_character", lambda c: measured.append(c) or 2)
+    lines = output.format_table([["A", "B"], ["to 東京", "設" * 100_000]], None)
+    assert lines == ["A        B", "to 東京  " + "設" * 100_000]
+    assert measured == ["東", "京"]
