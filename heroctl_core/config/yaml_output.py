@@ -9,13 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache
 from json.encoder import encode_basestring
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ..base.deferred import LazyPattern
 from ..base.text import find_stray_character
-
-if TYPE_CHECKING:
-    from .yaml_text import Value
 
 _KEYWORDS: Final = frozenset(
     {"", "~", "=", "<<", "-", "?", "null", "true", "false", "yes", "no", "on", "off"}
@@ -32,7 +29,7 @@ _SIMPLE_KEY_LENGTH_MAX: Final = 250  # A parser looks for the colon only within 
 _FLOAT_WORDS: Final = {"inf": ".inf", "-inf": "-.inf", "nan": ".nan"}
 
 
-def dump(value: Value) -> str:
+def dump(value: object) -> str:
     """Serialize `value` as YAML, keeping key order and escaping control characters."""
     parts: list[str] = []
     if isinstance(value, dict | list | tuple) and value:

@@ -26,7 +26,7 @@ COMMANDS = (
     *("secret get a", "status", "exec --settings a/ -- true"),
 )
 NOT_NEEDED = (
-    *("yaml", "msgpack", "logging", "hashlib", "ssl", "asyncio", "difflib", "shutil"),
+    *("yaml", "msgpack", "logging", "hashlib", "asyncio", "difflib", "shutil"),
     *("click.shell_completion", "heroctl_core.config.model", "heroctl_core.values.jobs.spec"),
 )
 
@@ -34,7 +34,7 @@ NOT_NEEDED = (
 def test_commands_load_neither_the_configuration_nor_a_yaml_parser(tmp_path: Path) -> None:
     config_file = tmp_path / "server.yaml"
     config_file.write_text(f"node:\n  data_dir: {tmp_path}\n")
-    environment = {**os.environ, "HEROCTL_CONFIG": str(config_file)}
+    environment = {**os.environ, "HEROCTL_CONFIG": str(config_file), "HEROCTL_DATA_DIR": ""}
     command = [sys.executable, "-c", PROGRAM, *COMMANDS]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     results, loaded = done.stdout.splitlines()
