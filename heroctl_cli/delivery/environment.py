@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 import click
 
 from heroctl_core.base import variables
+from heroctl_core.base.deferred import dataclass
 from heroctl_core.base.formatting import shell_quote
 from heroctl_core.base.redaction import HIDDEN, is_plain_word
 from heroctl_core.errors import CommandRejected, UsageError

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 from heroctl_core import Client
 from heroctl_core.base import variables
+from heroctl_core.base.deferred import dataclass
 from heroctl_core.client.values import fetch_stale_value_documents, fetch_value_documents
 
 

@@ -100,39 +100,53 @@ class _DeferredAttribute:
         self._options = options
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
+        value = self._generate()
+        setattr(self._cls, self._name, value)
+        return value.__get__(instance, owner) if callable(value) else value
+
+    def _generate(self) -> Any:
+        """Take the attribute from a standard dataclass that has the same fields."""
+        cls = self._cls
         options = self._options
+        fields, annotations = self._declare_fields()
+        if self._name == "__match_args__":  # Every command needs it, and it needs no other class.
+            return tuple(name for name, field in fields.items() if field.init and not field.kw_only)
         if self._name != "__dataclass_params__":  # Generate only what is needed now.
             is_init = self._name == "__init__"
-            options = options | {
+            options = {
                 "init": is_init,
                 "repr": self._name == "__repr__",
                 "eq": self._name == "__eq__",
                 "unsafe_hash": self._name == "__hash__",
                 "frozen": is_init and options.get("frozen", False),
-                "slots": is_init,
+                # With slots, `__init__` also sets the fields that are not its parameters.
+                "slots": not all(field.init for field in fields.values()),
             }
-        value = vars(dataclasses.dataclass(**options)(self._build_twin()))[self._name]
-        setattr(self._cls, self._name, value)
-        return value.__get__(instance, owner) if callable(value) else value
-
-    def _build_twin(self) -> type:
-        """Return a plain class that declares the same fields, including the inherited ones."""
-        cls = self._cls
-        namespace: dict[str, Any] = {}
-        annotations = {}
-        for base in filter(dataclasses.is_dataclass, reversed(cls.__mro__[1:-1])):
-            for field in dataclasses.fields(base):
-                namespace[field.name] = copy(field)
-                annotations[field.name] = field.type
-        for name, default in self._defaults.items():
-            is_field = isinstance(default, dataclasses.Field)
-            namespace[name] = copy(default) if is_field else dataclasses.field(default=default)
-            annotations[name] = cls.__annotations__[name]
+        # Without a docstring, `dataclass` would spend time on building one.
+        namespace = {**fields, "__annotations__": annotations, "__doc__": "-"}
         for name in ("__module__", "__qualname__", "__post_init__"):
             if hasattr(cls, name):
                 namespace[name] = getattr(cls, name)
-        # Without a docstring, `dataclass` would spend time on building one.
-        return type(cls.__name__, (), namespace | {"__annotations__": annotations, "__doc__": "-"})
+        twin = vars(dataclasses.dataclass(**options)(type(cls.__name__, (), namespace)))
+        if isinstance(vars(cls)["__dataclass_fields__"], _DeferredAttribute):
+            cls.__dataclass_fields__ = twin["__dataclass_fields__"]
+        return twin[self._name]
+
+    def _declare_fields(self) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Return a new `Field` and the annotation of each field, including the inherited ones."""
+        fields: dict[str, Any] = {}
+        annotations = {}
+        for base in filter(dataclasses.is_dataclass, reversed(self._cls.__mro__[1:-1])):
+            for inherited in dataclasses.fields(base):
+                fields[inherited.name] = copy(inherited)
+                annotations[inherited.name] = inherited.type
+        for name, default in self._defaults.items():
+            is_field = isinstance(default, dataclasses.Field)
+            fields[name] = copy(default) if is_field else dataclasses.field(default=default)
+            if fields[name].kw_only is dataclasses.MISSING:
+                fields[name].kw_only = self._options.get("kw_only", False)
+            annotations[name] = self._cls.__annotations__[name]
+        return fields, annotations
 
 
 def _freeze(cls: Any) -> None:

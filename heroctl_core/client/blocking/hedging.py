@@ -15,12 +15,12 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
 from time import monotonic
 from typing import Final, Generic, TypeVar
 
+from ...base.deferred import dataclass
 from ...errors import HeroctlError
 from ..batches import AttemptFailure
 from ..dialing import NodeAddress
