@@ -7,6 +7,7 @@ fingerprints and archives can be compared byte by byte.
 
 from __future__ import annotations
 
+import io
 import math
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
@@ -334,6 +335,14 @@ def unpack(
     try:
         return msgpack.unpackb(data, raw=False, strict_map_key=True, use_list=use_list)
     except (msgpack.UnpackException, ValueError, RecursionError) as error:
+        raise ValueError(f"not msgpack: {error}") from error
+
+
+def iter_values(data: bytes) -> Iterator[Any]:
+    """Yield the complete msgpack values that follow each other in `data`, or raise ValueError."""
+    try:
+        yield from msgpack.Unpacker(io.BytesIO(data), raw=False, use_list=False)
+    except (msgpack.UnpackException, RecursionError) as error:
         raise ValueError(f"not msgpack: {error}") from error
 
 

@@ -6,6 +6,9 @@ Binary values are base64-encoded in JSON. services/extensions/ checks the permis
 from __future__ import annotations
 
 import base64
+from collections.abc import Iterator
+from functools import partial
+from itertools import starmap
 from typing import Final
 
 from ..base.text import from_base64
@@ -15,13 +18,12 @@ from ..responses.resources import CallResultJson, ExtensionJson, ExtensionRowJso
 from ..services.access_control.authorization import Actor
 from ..services.extensions.stored_rows import StoredRows
 from ..services.extensions.tables import ExtensionTable
-from ..services.reads import check_list_permission
+from ..services.reads import StoredRow, check_list_permission
 from ..services.values import invalid_input
 from ..state.extensions import PREFIX, is_application_table
-from ..values.rows import ExtensionRow
 from .declaration import operation
 from .node_interface import ApiNode
-from .pages import PAGE_QUERY, ListSource, build_list_reply, encode_page
+from .pages import PAGE_QUERY, ListSource, PageFormat, build_list_reply
 from .query import CONSISTENCY, Consistency, Query
 from .route import Retry
 from .wire import ApiCall, ApiReply
@@ -66,21 +68,19 @@ def list_extension_rows(node: ApiNode, actor: Actor, name: str, call: ApiCall) -
     """List one page of an extension table's rows by key, or only the row with `key`."""
     table = _get_readable_rows(node, actor, name, call.consistency)
     query = call.query
+    page_format = PageFormat(table._table, partial(starmap, table._decode_row))
     if "key" in query:
         if query.keys() & {"prefix", "limit", "after"}:
             raise UsageError(
                 "key selects a single row and cannot be combined with prefix, limit or after"
             )
         row = table.get(query["key"], consistency=call.consistency, actor=actor)
-        items = [] if row is None else [ExtensionRow(table._table, query["key"], row)]
-        return ApiReply(encode_page(table._table, items, 2))
+        return ApiReply(page_format.encode_page([] if row is None else [(query["key"], row)], 2))
 
-    def read_rows(after: str | None, _: str | None, limit: int) -> list[ExtensionRow]:
-        prefix = query.get("prefix", "")
-        consistency = call.consistency
-        return table.list(prefix, limit=limit, after=after, consistency=consistency, actor=actor)
+    def select_rows(after: str | None, _: str | None) -> Iterator[StoredRow]:
+        return table._select(query.get("prefix", ""), call.consistency, actor, after)
 
-    return build_list_reply(ListSource(table._table, table._right, read_rows), call)
+    return build_list_reply(ListSource(page_format, table._right, select_rows), call)
 
 
 @operation(

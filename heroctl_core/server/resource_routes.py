@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from itertools import zip_longest
 from operator import attrgetter
 from typing import Annotated, Any, Final
 
+from ..base.codec import unpack
 from ..base.json_text import diff_fields
 from ..base.kinds import KINDS
 from ..responses.common import DeletedJson, DeletionPreviewJson, PageJson
 from ..services.access_control.authorization import Actor
-from ..services.reads import Fields
+from ..services.reads import Fields, StoredRow
 from ..services.resources.base import ReadOnlyResource, Resource
 from ..services.resources.jobs import is_missing_replicas
-from ..services.values import invalid_input
+from ..services.values import ENCODED_FIELDS, invalid_input
 from ..state.commands import Command
 from . import documents
 from .declaration import Document, Handler, operation
 from .node_interface import ApiNode
-from .pages import PAGE_QUERY, ListSource, build_list_reply
+from .pages import PAGE_QUERY, ListSource, PageFormat, build_list_reply, is_short, parse_limit
 from .query import CONSISTENCY, Consistency, Query, integer
 from .route import Retry, Route
 from .schemas import Json
@@ -28,6 +31,7 @@ from .wire import ApiCall, ApiReply, build_write_reply
 _SYSTEM_FIELDS: Final = ("kind", "name", "meta")
 # Reading a lock or a node also asks the leader, and reading a task evaluates its schedule.
 _SLOW_KINDS: Final = ("lock", "node", "task")
+_PEEK_PARAMETERS: Final = frozenset({"prefix", "limit", "after", "consistency"})
 _SERVICE_GETTERS: Final = {name: attrgetter(".".join(kind.path)) for name, kind in KINDS.items()}
 _Version = Annotated[int | None, integer("the number of an earlier version", 10**12)]
 _Prefix = Annotated[str, Query("the start of the names, which is required and must not be empty")]
@@ -69,27 +73,22 @@ def declare_read_routes(
         """
         service: ReadOnlyResource[Any] = get_service(node, kind)
         prefix = call.query.get("prefix", "")
+        selector = call.selector
         predicate = _build_row_filter(call)
 
-        def read_rows(after: str | None, before: str | None, limit: int) -> Sequence[Any]:
-            return service.page(
-                prefix,
-                labels=call.selector,
-                limit=limit,
-                after=after,
-                before=before,
-                fits=predicate,
-                consistency=call.consistency,
-                actor=actor,
-            )
+        def select_rows(after: str | None, before: str | None) -> Iterator[StoredRow]:
+            consistency = call.consistency
+            return service._select(prefix, selector, predicate, consistency, actor, after, before)
 
         def count_rows() -> int | None:
-            is_filtered = call.selector or predicate or not actor.sees_all(service._right)
+            is_filtered = selector or predicate or not actor.sees_all(service._right)
             if is_filtered or not service._keyed_by_name:
                 return None
             return node.view(consistency="stale").count(service._table, service._prefix + prefix)
 
-        return build_list_reply(ListSource(kind, service._right, read_rows, count_rows), call)
+        page_format = _choose_format(kind, service, call)
+        source = ListSource(page_format, service._right, select_rows, count_rows)
+        return build_list_reply(source, call)
 
     @_declare_get_route(kind, document)
     def get_resource(node: ApiNode, actor: Actor, name: str, consistency: Consistency) -> ApiReply:
@@ -98,7 +97,34 @@ def declare_read_routes(
             get_service(node, kind).get(name, consistency=consistency, actor=actor)
         )
 
-    return [list_resources, get_resource]
+    peek = None if kind in _SLOW_KINDS else partial(_peek_list, kind)
+    return [replace(list_resources, peek=peek), get_resource]
+
+
+def _peek_list(kind: str, node: ApiNode, actor: Actor, call: ApiCall) -> ApiReply | None:
+    """Answer a list of a few small rows without blocking, and return None for any other."""
+    if not _PEEK_PARAMETERS.issuperset(call.query):
+        return None
+    service: ReadOnlyResource[Any] = get_service(node, kind)
+    limit = parse_limit(call)
+    peeked = service._peek(call.query.get("prefix", ""), call.query.get("after"), limit, actor)
+    if peeked is None or not is_short(peeked[0]):
+        return None
+    rows, total = peeked
+    page_format = _choose_format(kind, service, call)
+    page = page_format.encode_page(rows, limit, total if actor.sees_all(service._right) else None)
+    return ApiReply(page, stale=call.is_stale, content_type=page_format.content_type)
+
+
+def _choose_format(kind: str, service: ReadOnlyResource[Any], call: ApiCall) -> PageFormat:
+    def decode(rows: Sequence[StoredRow]) -> Iterable[Any]:
+        values = (service._build_value(name, unpack(row)) for name, row in rows)
+        is_slow = kind in _SLOW_KINDS
+        return service._add_unstored_fields([*values], call.consistency) if is_slow else values
+
+    # The rows of other kinds are small, or have fields that must not leave the node.
+    is_stored = call.takes_stored_rows and service._value in ENCODED_FIELDS
+    return PageFormat(kind, None if is_stored else decode)
 
 
 def _declare_get_route(kind: str, document: Any) -> Callable[[Handler], Route]:

@@ -63,6 +63,7 @@ class Route:
         query: The allowed query parameters.
         takes: The type of the request body; see schemas.py.
         returns: The type of the response body.
+        peek: Answers a short list on the event loop after the read barrier, or returns None.
         is_public: The route can be called without a token.
         is_nonblocking: The handler never blocks, so it can run on the event loop.
         is_point_read: The handler reads one row and blocks only for the read barrier, so it runs
@@ -92,6 +93,7 @@ class Route:
     query: Mapping[str, Query]
     takes: object
     returns: object
+    peek: Callable[[ApiNode, Actor, ApiCall], ApiReply | None] | None = None
     is_public: bool = False
     is_nonblocking: bool = False
     is_point_read: bool = False

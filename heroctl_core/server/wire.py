@@ -45,6 +45,7 @@ class ApiCall(NamedTuple):
             raises a denial is called again after the node has caught up.
         has_passed_barrier: Whether the server has already waited for the read barrier.
         rows: The number of rows that the X-Heroctl-Rows header asks for.
+        takes_stored_rows: Whether the client understands responses/stored_lists.py.
         awaited: The name of the backup run or restore test whose end the client waits for.
     """
 
@@ -56,6 +57,7 @@ class ApiCall(NamedTuple):
     may_be_behind: bool = False
     has_passed_barrier: bool = False
     rows: int | None = None
+    takes_stored_rows: bool = False
     awaited: str | None = None
 
     @property

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 Consistency = Literal["linearizable", "stale"]
 Fields = dict[str, Any]
+StoredRow = tuple[str, bytes]  # The name of a row, and the row as it is stored.
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -163,32 +164,25 @@ class StateReader:
         copy = self._prepare_read(consistency).audit.copy
         return call_between_entries(self._replicator, copy, self._deadline_s)
 
-    def read_page(
+    def select(
         self,
         kind: str,
-        prefix: str,
-        after: str | None,
-        limit: int | None,
         consistency: ReadLevel,
-        convert: Callable[[str, bytes], T | None],
+        prefix: str = "",
+        after: str | None = None,
         before: str | None = None,
-    ) -> list[T]:
-        """Return up to `limit` values in key order, skipping rows for which `convert` returns None.
-
-        These are the first values after the key `after` or, if `before` is set, the last values
-        before that key.
-        """
-        values: list[T] = []
+    ) -> Iterator[StoredRow]:
+        """Return the keys and rows of one revision in key order, descending if `before` is set."""
         view = self.view(consistency)
         if kind not in view.tables:  # This node has neither the extension nor any of its rows.
-            return values
-        for key, row in iter_cancellable(view.by_name(kind, prefix, after, before)):
-            value = convert(key, row)
-            if value is not None:
-                values.append(value)
-                if len(values) == limit:
-                    break
-        return values if before is None else values[::-1]
+            return iter(())
+        return iter_cancellable(view.by_name(kind, prefix, after, before))
+
+    def peek_range(
+        self, kind: str, prefix: str, after: str | None, limit: int
+    ) -> tuple[list[StoredRow], int] | None:
+        """Make a stale read of a few rows without blocking; see `CommittedState.peek_range`."""
+        return self._prepare_read("stale")._peek_range(kind, prefix, after, limit)
 
 
 def require_complete_state(machine: StateMachine) -> StateMachine:

@@ -13,12 +13,19 @@ from ..base.quoting import as_text, quote
 from ..base.text import find_character_error
 from ..errors import CommandRejected, UsageError
 from ..state.names import find_name_error
+from ..values.rows import Job, Setting
+from ..values.value import V, build_row_value
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 # The types that JSON and YAML have besides strings.
 _DOCUMENT_TYPES: Final[tuple[type, ...]] = (bool, int, float, list, dict, NoneType)
+# The kinds whose rows can have large documents, and whether each document must be a map.
+ENCODED_FIELDS: Final[dict[type, dict[str, bool]]] = {
+    Job: {"spec": True, "status": True},
+    Setting: {"value": False},
+}
 
 
 def invalid_input(message: str) -> CommandRejected:
@@ -90,6 +97,14 @@ def encode_json(field: str, value: object) -> bytes:
             "too_large", f"{field} has {len(data)} bytes, the limit is {limits.ROW_BYTES}"
         )
     return data
+
+
+def build_stored_value(kind: type[V], fields: dict[str, Any]) -> V:
+    """Build a job or a setting from the stored `fields` and its name. This changes `fields`."""
+    for name, is_map in ENCODED_FIELDS[kind].items():
+        if name in fields:
+            decode_stored_field(fields, name, is_map=is_map)
+    return build_row_value(kind, fields)
 
 
 def decode_stored_field(fields: dict[str, Any], name: str, *, is_map: bool) -> None:

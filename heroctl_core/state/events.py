@@ -163,13 +163,20 @@ class WatchHistory:
                 break
 
 
+def drop_history(row: bytes) -> bytes:
+    """Return a versioned row without its earlier versions."""
+    if _ENCODED_HISTORY not in row:
+        return row
+    fields = unpack(row)
+    fields.pop(HISTORY, None)
+    return pack(fields)
+
+
 def _drop_earlier_versions(event: Event) -> Event:
     revision, table, key, row, is_deleted = event
     if table not in _VERSIONED_TABLES or _ENCODED_HISTORY not in row:
         return event
-    fields = unpack(row)
-    fields.pop(HISTORY, None)
-    return revision, table, key, pack(fields), is_deleted
+    return revision, table, key, drop_history(row), is_deleted
 
 
 def _get_event_revision(event: Event) -> int:

@@ -16,6 +16,7 @@ from ...base.threads.cancellation import cancellation_scope
 from ...config.model import Limits
 from ...errors import HeroctlError, Interrupted, NoLeader, NotApplied, Overloaded, UsageError
 from ...responses.backup_waits import AWAIT_HEADER, parse_await_header
+from ...responses.stored_lists import FORM_HEADER, STORED_FORM
 from ...services.access_control.authorization import Actor
 from ...services.access_control.conflict_redaction import redact_outcome
 from ...services.access_control.revocation import convert_to_write_error
@@ -297,11 +298,8 @@ class RequestDispatcher:
             return None
         if route.is_read:
             exchange.is_remote_read = not (route.is_public or request.connection.is_local)
-        if route.is_streamable and request.method == "GET" and "x-heroctl-rows" in request.headers:
-            rows = wire.parse_row_count(request.headers["x-heroctl-rows"])
-            call = exchange.build_call(names)._replace(rows=rows)
-            self._continue_request_in_task(exchange, self._lists.send(exchange, route, call))
-            return None
+        if route.is_streamable and request.method == "GET":
+            return self._start_list(exchange, route, exchange.build_call(names))
         if route.is_awaitable and AWAIT_HEADER in request.headers:
             self._start_long_poll(exchange, route, names)
             return None
@@ -317,6 +315,25 @@ class RequestDispatcher:
             max_body_bytes, partial(self._run_request_step, exchange, handle_body)
         )
         return None
+
+    def _start_list(self, exchange: HttpExchange, route: Route, call: wire.ApiCall) -> StepResult:
+        """Answer a short list on the event loop, and pass any other to a thread."""
+        headers = exchange.request.headers
+        if "x-heroctl-rows" in headers:
+            rows = wire.parse_row_count(headers["x-heroctl-rows"])
+            is_stored = headers.get(FORM_HEADER.lower()) == STORED_FORM
+            call = call._replace(rows=rows, takes_stored_rows=is_stored)
+
+        def read(call: wire.ApiCall) -> StepResult:
+            if route.peek is not None and (reply := route.peek(self._node, exchange.actor, call)):
+                return reply
+            self._continue_request_in_task(exchange, self._lists.send(exchange, route, call))
+            return None
+
+        if route.peek is None:
+            return read(call)
+        step = partial(self._read_on_loop, exchange, read, call)
+        return self._queue_on_loop(self._loop_queue, exchange, step)
 
     def _start_long_poll(self, exchange: HttpExchange, route: Route, names: dict[str, str]) -> None:
         awaited, wait_s = parse_await_header(exchange.request.headers[AWAIT_HEADER])
@@ -358,7 +375,8 @@ class RequestDispatcher:
         self, exchange: HttpExchange, route: Route, names: dict[str, str], data: bytes | None
     ) -> StepResult:
         if route.is_point_read and not must_search_allocations(route, exchange.actor, names):
-            read = partial(self._read_on_loop, exchange, route, exchange.build_call(names))
+            run = partial(route.run, self._node, exchange.actor)
+            read = partial(self._read_on_loop, exchange, run, exchange.build_call(names))
             return self._queue_on_loop(self._loop_queue, exchange, read)
 
         def run_handler() -> StepResult:
@@ -410,15 +428,17 @@ class RequestDispatcher:
         queue.submit(exchange.actor.name, start_step)
         return None
 
-    def _read_on_loop(self, exchange: HttpExchange, route: Route, call: wire.ApiCall) -> StepResult:
-        """Answer a read of one row without a thread, after a read barrier unless it is stale."""
+    def _read_on_loop(
+        self, exchange: HttpExchange, run: Callable[[wire.ApiCall], StepResult], call: wire.ApiCall
+    ) -> StepResult:
+        """Run a read without a thread, after a read barrier unless it is stale."""
         if call.is_stale:
-            return route.run(self._node, exchange.actor, call)
+            return run(call)
 
         def read(barrier_error: BaseException | None) -> StepResult:
             if barrier_error is not None:
                 raise barrier_error.with_traceback(None)  # Several requests share this error.
-            return route.run(self._node, exchange.actor, call._replace(has_passed_barrier=True))
+            return run(call._replace(has_passed_barrier=True))
 
         self._barriers.call_after_barrier(
             lambda error: self._run_request_step(exchange, partial(read, error))

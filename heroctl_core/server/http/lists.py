@@ -31,11 +31,10 @@ LIST_STREAMS: Final = 4  # Each holds one view and one page.
 STALL_TIMEOUT_S: Final = 30.0
 _WRITE_BYTES: Final = 256 * limits.KIB  # A slow link may need minutes for a whole page.
 _KEEPALIVE_S: Final = 0.25  # A client leaves a node that falls silent.
-_STREAM_HEADERS: Final = {"Content-Type": "application/json", "X-Accel-Buffering": "no"}
 
 
 class ListStreams:
-    """Answers the list requests that have X-Heroctl-Rows. Use it only on the event loop."""
+    """Answers list requests with the help of threads. Use it only on the event loop."""
 
     def __init__(
         self, node: ApiNode, pool: BoundedThreadPool, authenticator: RequestAuthenticator
@@ -51,21 +50,22 @@ class ListStreams:
         request = exchange.request
         caller = exchange.actor.name
         open_list = partial(self._open_list, exchange, route, call)
-        part, encoder = await self._pool.run(caller, open_list)
+        part, encoder, content_type = await self._pool.run(caller, open_list)
         if encoder is None:
-            return ApiReply(part, stale=call.is_stale)
+            return ApiReply(part, stale=call.is_stale, content_type=content_type)
         request.connection.reserve_for_long_request()
         turn = self._slots.reserve_slot(caller)
         try:
             if turn.done():
                 turn.result()  # A refusal can still be sent as an error response.
-                await _start_response(exchange, call)
+                await _start_response(exchange, call, content_type)
             else:
                 del part, encoder  # A waiting request holds no rows.
-                await _start_response(exchange, call)
+                await _start_response(exchange, call, content_type)
                 await _keep_alive(exchange, turn)
                 exchange.actor = self._authenticate(exchange)
-                part, encoder = await _keep_alive(exchange, self._pool.run_without_limit(open_list))
+                opening = self._pool.run_without_limit(open_list)
+                part, encoder, _ = await _keep_alive(exchange, opening)
             # The read barrier may have brought a revocation or a deny rule to this node.
             if encoder is not None:
                 self._check_permissions(exchange, encoder.source.resource)
@@ -88,14 +88,15 @@ class ListStreams:
 
     def _open_list(
         self, exchange: HttpExchange, route: Route, call: ApiCall
-    ) -> tuple[bytes, ListEncoder | None]:
-        """Return the first part of the response, and the encoder if more parts follow."""
-        reply = route.run(self._node, exchange.actor, call)
+    ) -> tuple[bytes, ListEncoder | None, str]:
+        """Return the response's first part, the encoder if more parts follow, and its type."""
+        with cancellation_scope(exchange.request.connection.check_client_connected):
+            reply = route.run(self._node, exchange.actor, call)
         assert isinstance(reply, ApiReply)
-        if not isinstance(encoder := reply.body, ListEncoder):  # The query selects a single row.
-            return reply.body, None
+        if not isinstance(encoder := reply.body, ListEncoder):  # One page was requested.
+            return reply.body, None, reply.content_type
         part = _encode_next_part(exchange, encoder)
-        return part, None if encoder.is_complete else encoder
+        return part, None if encoder.is_complete else encoder, reply.content_type
 
     def _authenticate(self, exchange: HttpExchange) -> Actor:
         # The caller of a closed connection cannot be identified.
@@ -114,11 +115,12 @@ def _encode_next_part(exchange: HttpExchange, encoder: ListEncoder) -> bytes:
         return encoder.encode_next_part()
 
 
-async def _start_response(exchange: HttpExchange, call: ApiCall) -> None:
+async def _start_response(exchange: HttpExchange, call: ApiCall, content_type: str) -> None:
     exchange.may_be_behind = False  # From now on, a denied request cannot be run again.
     headers = exchange.build_response_headers(stale=call.is_stale)
+    headers |= {"Content-Type": content_type, "X-Accel-Buffering": "no"}
     async with asyncio.timeout(STALL_TIMEOUT_S):
-        await exchange.request.start_streamed_response(headers | _STREAM_HEADERS)
+        await exchange.request.start_streamed_response(headers)
 
 
 async def _write_part(exchange: HttpExchange, part: bytes) -> None:
@@ -127,7 +129,7 @@ async def _write_part(exchange: HttpExchange, part: bytes) -> None:
 
 
 async def _keep_alive(exchange: HttpExchange, work: Awaitable[T]) -> T:
-    """Wait for `work` while sending whitespace, which JSON allows between the parts."""
+    """Wait for `work` while sending whitespace, which both forms allow between the parts."""
     future = asyncio.ensure_future(work)
     try:
         while True:

@@ -68,6 +68,9 @@ class Actor:
     _name_patterns: dict[tuple[str, str], tuple[GlobSet, GlobSet]] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
+    _visibility_rules: dict[str, frozenset[VisibilityRule]] = field(
+        default_factory=dict, init=False, repr=False, compare=False
+    )
     # Set if a program has authenticated the caller, so that a write can check the token again.
     _credential: Credential | None = field(default=None, init=False, repr=False, compare=False)
 
@@ -250,8 +253,10 @@ class VisibilityRule(NamedTuple):
     name: str
 
 
-def collect_visibility_rules(actor: Actor, resource: str) -> set[VisibilityRule]:
+def collect_visibility_rules(actor: Actor, resource: str) -> frozenset[VisibilityRule]:
     """Return the rules that decide which rows of a resource type the actor sees in a list."""
+    if (known := actor._visibility_rules.get(resource)) is not None:
+        return known
     rules = [rule for policy in actor.policies for rule in policy.rules]
     relevant = {
         VisibilityRule(action, resource, rule.effect, rule.name)
@@ -262,7 +267,7 @@ def collect_visibility_rules(actor: Actor, resource: str) -> set[VisibilityRule]
     if resource == "setting":  # Some settings are copies of jobs.
         names = list_read_denials(actor, "job")
         relevant.update(VisibilityRule("read", "job", "deny", name) for name in names)
-    return relevant
+    return actor._visibility_rules.setdefault(resource, frozenset(relevant))
 
 
 def list_read_denials(actor: Actor, resource: str) -> list[str]:

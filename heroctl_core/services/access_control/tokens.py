@@ -11,7 +11,7 @@ import base64
 import builtins
 import dataclasses
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from hashlib import sha256
 from itertools import islice
 from operator import itemgetter
@@ -19,7 +19,6 @@ from typing import Any, Final
 
 from ... import limits
 from ...base.codec import unpack
-from ...base.coroutines import evaluate_filter_result
 from ...base.formatting import shell_quote
 from ...base.hidden_values import HiddenText
 from ...base.threads.cancellation import iter_cancellable
@@ -33,13 +32,9 @@ from ...values.permissions import Token, TokenWritten
 from ...values.value import build_row_value
 from ..reads import (
     LOCAL,
-    Consistency,
     Fields,
     StateReader,
-    check_list_permission,
-    check_type,
-    document_read,
-    validate_page_arguments,
+    StoredRow,
 )
 from ..values import check_name, check_new_name, validate_expected_revision
 from ..writes import CommandWriter, document_write, unwrap_outcome
@@ -279,16 +274,11 @@ class Tokens(AclResource[Token], kind="token"):
 
         A token that changes concurrently is kept.
         """
-
-        def build_deletion_if_expired(key: str, row: bytes) -> DeleteToken | None:
+        deletions = []
+        for key, row in self._reader.select("acl", LOCAL, TOKEN_PREFIX):
             fields = unpack(row)
-            if fields["expires_ms"] is None or not is_due(fields):
-                return None
-            return DeleteToken(key.removeprefix(TOKEN_PREFIX), fields["revision"])
-
-        deletions = self._reader.read_page(
-            "acl", TOKEN_PREFIX, None, None, LOCAL, build_deletion_if_expired
-        )
+            if fields["expires_ms"] is not None and is_due(fields):
+                deletions.append(DeleteToken(key.removeprefix(TOKEN_PREFIX), fields["revision"]))
         self._submit_deletions(deletions, LEADER)
 
     def _delete_all_except(self, accessor: str | None, actor: Actor) -> bool:
@@ -310,36 +300,9 @@ class Tokens(AclResource[Token], kind="token"):
                     if error.reason not in ("conflict", "not_found"):
                         raise
 
-    @document_read
-    def page(
-        self,
-        prefix: str = "",
-        *,
-        labels: Mapping[str, str] | str | None = None,
-        limit: int | None = None,
-        after: str | None = None,
-        before: str | None = None,
-        fits: Callable[[Fields], bool] | None = None,
-        consistency: Consistency = "linearizable",
-        actor: Actor = OPERATOR,
-    ) -> builtins.list[Token]:
-        """Return the tokens that the actor may see, sorted by name.
-
-        Args:
-            prefix: Return only names that start with this prefix.
-            labels: Must be empty, because tokens have no labels.
-            limit: The maximum number of results, or None for all.
-            after: Return only names that sort after this one.
-            before: Return the last results that sort before this name.
-            fits: A filter that receives the fields of each row and returns whether to include it.
-            consistency: "linearizable", or "stale" to read the node's local state.
-            actor: The caller whose permissions are checked.
-        """
-        check_list_permission(actor, "acl")
-        self._parse_selector(labels)
-        validate_page_arguments(prefix, after, limit)
-        check_type("before", before, str | None)
-        view = self._reader.view(consistency)
+    def _iter_range(
+        self, view: View, prefix: str, after: str | None, before: str | None
+    ) -> Iterator[StoredRow]:
         index = self._get_token_name_index(view)
         start = bisect_left(index, prefix, key=itemgetter(0))
         if after is not None:
@@ -347,17 +310,10 @@ class Tokens(AclResource[Token], kind="token"):
         end = bisect_right(index, prefix, key=lambda entry: entry[0][: len(prefix)])
         if before is not None:
             end = min(end, bisect_left(index, before, key=itemgetter(0)))
-        step = 1 if before is None else -1
-        tokens: builtins.list[Token] = []
-        for position in iter_cancellable(range(start, end)[::step]):
+        for position in range(start, end)[:: 1 if before is None else -1]:
             name, key = index[position]
-            if len(tokens) == limit:
-                break
-            if actor.may_see("acl", name) and (row := view.get("acl", key)) is not None:
-                fields = unpack(row)
-                if fits is None or evaluate_filter_result("fits", fits(fields)):
-                    tokens.append(self._build_value(name, fields))
-        return tokens[::step]
+            if (row := view.get("acl", key)) is not None:
+                yield name, row
 
     def _get_token_name_index(self, view: View) -> builtins.list[tuple[str, str]]:
         """Return the (name, row key) of every token, sorted by name.

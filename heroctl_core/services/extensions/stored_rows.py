@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import builtins
+from collections.abc import Iterator
+from itertools import islice
 from typing import TypeVar
 
 from ...base.quoting import quote
@@ -13,7 +15,7 @@ from ...state.commands import RestoreRow
 from ...state.extensions import PREFIX
 from ...values.rows import ExtensionRow
 from ..access_control.authorization import OPERATOR, Actor, check_actor_type, check_permission
-from ..reads import Consistency, StateReader, document_read, validate_page_arguments
+from ..reads import Consistency, StateReader, StoredRow, document_read, validate_page_arguments
 from ..values import invalid_input
 from ..watching.subjects import WatchableExtension
 
@@ -69,13 +71,17 @@ class StoredRows(WatchableExtension):
             consistency: "linearizable", or "stale" to read the node's local state.
             actor: The caller whose permissions are checked.
         """
+        validate_page_arguments(prefix, after, limit)
+        rows = islice(self._select(prefix, consistency, actor, after), limit)
+        return [self._decode_row(key, row) for key, row in rows]
+
+    def _select(
+        self, prefix: str, consistency: Consistency, actor: Actor, after: str | None
+    ) -> Iterator[StoredRow]:
         check_actor_type(actor)
         if not actor.may_see(self._right, self._name):
             raise actor.build_denial(f"list {self._right} {self._name}")
-        validate_page_arguments(prefix, after, limit)
-        return self._check_version(
-            self._reader.read_page(self._table, prefix, after, limit, consistency, self._decode_row)
-        )
+        return self._check_version(self._reader.select(self._table, consistency, prefix, after))
 
     def _build_restore(
         self, version: int, key: str, row: bytes, digest: bytes | None

@@ -8,6 +8,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from itertools import chain, islice
 from typing import ClassVar, Generic, overload
 
 from ...base.codec import unpack
@@ -16,19 +17,23 @@ from ...base.kinds import KINDS
 from ...base.quoting import as_text
 from ...base.service import Service
 from ...base.text import find_character_error
+from ...base.threads.cancellation import iter_cancellable
 from ...cache.blocking_cache import LocalCopy
 from ...errors import CommandRejected, NotFound, UsageError
 from ...state.acl_commands import DeleteToken
 from ...state.commands import Command, Deletion, Expectation
+from ...state.view import View
 from ...values.rows import Written
 from ...values.value import NO_DEFAULT, D, V, build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_actor_type
 from ..access_control.command_permissions import check_write_permission
+from ..access_control.visibility import narrow_prefix, sees_all_under
 from ..reads import (
     LOCAL,
     Consistency,
     Fields,
     StateReader,
+    StoredRow,
     check_list_permission,
     check_type,
     document_read,
@@ -154,37 +159,67 @@ class ReadOnlyResource(Service, Generic[V]):
             actor: The caller whose permissions are checked.
         """
         validate_page_arguments(prefix, after, limit)
+        check_type("before", before, str | None)
         if actor is not OPERATOR and consistency == "linearizable":
             actor = self._writer.confirm_actor(actor, is_read=True)
+        rows = self._select(prefix, labels, fits, consistency, actor, after, before)
+        resources = [self._build_value(name, unpack(row)) for name, row in islice(rows, limit)]
+        if before is not None:
+            resources.reverse()
+        return self._add_unstored_fields(resources, consistency)
+
+    def _select(
+        self,
+        prefix: str,
+        labels: Mapping[str, str] | str | None,
+        fits: Callable[[Fields], bool] | None,
+        consistency: Consistency,
+        actor: Actor,
+        after: str | None,
+        before: str | None,
+    ) -> Iterator[StoredRow]:
+        """Return the matching rows that the actor may see, by name, and backward with `before`."""
         check_list_permission(actor, self._right, prefix)
-        check_type("before", before, str | None)
         terms = self._parse_selector(labels)
+        is_all_visible = sees_all_under(actor, self._right, prefix)
+        prefixes = [prefix] if is_all_visible else narrow_prefix(actor, self._right, prefix)
+        view = self._reader.view(consistency)
+        ranges = prefixes if before is None else reversed(prefixes)
+        rows = iter_cancellable(
+            chain.from_iterable(self._iter_range(view, each, after, before) for each in ranges)
+        )
+        if not is_all_visible:
+            rows = (row for row in rows if actor.may_see(self._right, row[0]))
 
-        def decode_row_if_matching(key: str, row: bytes) -> V | None:
-            name = key.removeprefix(self._prefix)
-            if not actor.may_see(self._right, name):
-                return None
-            fields = unpack(row)
-            if terms and not all(term.matches(fields["labels"]) for term in terms):
-                return None
-            if fits is not None and not evaluate_filter_result(
-                "fits", fits({**fields, "name": name})
-            ):
-                return None
-            return self._build_value(name, fields)
+        def matches(row: StoredRow) -> bool:
+            fields = {**unpack(row[1]), "name": row[0]}
+            if not all(term.matches(fields["labels"]) for term in terms):
+                return False
+            return fits is None or evaluate_filter_result("fits", fits(fields))
 
+        return filter(matches, rows) if terms or fits is not None else rows
+
+    def _iter_range(
+        self, view: View, prefix: str, after: str | None, before: str | None
+    ) -> Iterator[StoredRow]:
+        """Return all rows in a range of names, in the order of `_select`."""
         start = None if after is None else self._prefix + after
         end = None if before is None else self._prefix + before
-        resources = self._reader.read_page(
-            self._table,
-            self._prefix + prefix,
-            start,
-            limit,
-            consistency,
-            decode_row_if_matching,
-            end,
-        )
-        return self._add_unstored_fields(resources, consistency)
+        return self._name_rows(view.by_name(self._table, self._prefix + prefix, start, end))
+
+    def _peek(
+        self, prefix: str, after: str | None, limit: int, actor: Actor
+    ) -> tuple[builtins.list[StoredRow], int] | None:
+        """Return the rows of a short, stale list and their total, or None if that could block."""
+        if not (self._keyed_by_name and sees_all_under(actor, self._right, prefix)):
+            return None
+        start = None if after is None else self._prefix + after
+        peeked = self._reader.peek_range(self._table, self._prefix + prefix, start, limit)
+        return peeked and ([*self._name_rows(iter(peeked[0]))], peeked[1])
+
+    def _name_rows(self, rows: Iterator[StoredRow]) -> Iterator[StoredRow]:
+        prefix = self._prefix
+        return ((key.removeprefix(prefix), row) for key, row in rows) if prefix else rows
 
     def follow(
         self, prefix: str = "", *, on_change: Callable[[str, V | None], object] | None = None
@@ -204,9 +239,8 @@ class ReadOnlyResource(Service, Generic[V]):
 
     def _list_local_rows(self, prefix: str = "") -> builtins.list[V]:
         """Return this node's resources, even if it is missing its state, for its services."""
-        return self._reader.read_page(
-            self._table, self._prefix + prefix, None, None, LOCAL, self._decode_row
-        )
+        rows = self._reader.select(self._table, LOCAL, self._prefix + prefix)
+        return [self._decode_row(key, row) for key, row in rows]
 
     def _add_unstored_fields(self, resources: builtins.list[V], _: Consistency) -> builtins.list[V]:
         """Add the fields that are not stored in rows. By default there are none."""

@@ -11,12 +11,12 @@ from ...base.quoting import as_text
 from ...state.commands import Command, DeleteJob, PutJob, PutJobStatus, RevertJob
 from ...values.rows import Job as Job
 from ...values.rows import Written
-from ...values.value import build_row_value
 from ..access_control.authorization import OPERATOR, Actor, check_permission
 from ..backup_records.declarations import RESTORED
 from ..backup_records.milestones import find_milestone
 from ..reads import LOCAL, Fields
 from ..values import (
+    build_stored_value,
     check_name,
     check_new_name,
     decode_stored_field,
@@ -210,7 +210,4 @@ class Jobs(Versioned[Job], kind="job"):
     def _build_value(self, name: str, fields: Fields) -> Job:
         """Build the job called `name` from the decoded `fields` of its row."""
         fields["name"] = name
-        decode_stored_field(fields, "spec", is_map=True)
-        if "status" in fields:
-            decode_stored_field(fields, "status", is_map=True)
-        return build_row_value(Job, fields)
+        return build_stored_value(Job, fields)

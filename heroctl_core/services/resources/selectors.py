@@ -125,6 +125,12 @@ def _check_label_characters(selector_term: str, text: str) -> None:
         raise UsageError(f"selector {quote(selector_term)} {problem}")
 
 
+def find_literal_prefix(glob: str) -> str:
+    """Return the text with which every name that matches `glob` starts."""
+    prefix: str = _LITERAL_PREFIX.findall(glob)[0]
+    return prefix
+
+
 def can_match_under(glob: str, prefix: str) -> bool:
     """Return whether some name that starts with `prefix` matches `glob`."""
     elements = _GLOB_ELEMENT.findall(glob)
@@ -151,7 +157,7 @@ class GlobSet:
     def __init__(self, globs: Iterable[str]) -> None:
         index: dict[tuple[int | None, int | None], dict[str, list[Match]]] = defaultdict(dict)
         for glob in set(globs):
-            prefix = _LITERAL_PREFIX.findall(glob)[0]
+            prefix = find_literal_prefix(glob)
             suffix = _LITERAL_SUFFIX.findall(glob)[0]
             part = (0, len(prefix)) if prefix or not suffix else (-len(suffix), None)
             match = _match_any_name if glob == f"{prefix}*" else compile_glob(glob)

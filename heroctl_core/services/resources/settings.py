@@ -13,11 +13,16 @@ from ...state.commands import (
     RevertSetting,
 )
 from ...values.rows import Setting, Written, unwrap_setting
-from ...values.value import D, build_row_value
+from ...values.value import D
 from ..access_control.authorization import OPERATOR, Actor
 from ..access_control.command_permissions import check_write_permission
 from ..reads import Consistency, Fields, document_read
-from ..values import check_new_name, decode_stored_field, encode_json, validate_expected_revision
+from ..values import (
+    build_stored_value,
+    check_new_name,
+    encode_json,
+    validate_expected_revision,
+)
 from ..writes import document_write
 from .prefixes import PrefixDeletable
 
@@ -100,6 +105,4 @@ class Settings(PrefixDeletable[Setting], kind="setting"):
 
     def _build_value(self, name: str, fields: Fields) -> Setting:
         """Build the setting called `name` from the decoded `fields` of its row."""
-        fields = {**fields, "name": name}
-        decode_stored_field(fields, "value", is_map=False)
-        return build_row_value(Setting, fields)
+        return build_stored_value(Setting, {**fields, "name": name})

@@ -16,14 +16,16 @@ from weakref import WeakSet
 
 import pytest
 
-from heroctl_core import Client, Denied, Unreachable
+from heroctl_core import Client, Denied, Job, Setting, Unreachable
 from heroctl_core.client.typed_api import TypedApi
+from heroctl_core.responses import stored_lists
 from heroctl_core.server import pages
 from heroctl_core.server.http import lists
 from heroctl_core.server.http.connection import ApiConnection
 from heroctl_core.state.extensions import Extension
 from tests.harness.in_memory.memory_node import ServedNode, serve
 from tests.harness.polling import DEADLINE_S, wait
+from tests.harness.raw_http import send_raw
 
 NAMES = "bcdefghij"
 READ_SETTINGS = {"resource": "setting", "name": "*", "actions": ["read"]}
@@ -49,8 +51,8 @@ def after_page(monkeypatch: pytest.MonkeyPatch) -> AfterPage:
     """Return a function that makes the node run an action whenever it has read a page."""
 
     def install(action: Callable[[], object]) -> None:
-        encode = pages._encode_items
-        monkeypatch.setattr(pages, "_encode_items", lambda *page: (action(), encode(*page))[1])
+        take = pages._take_page
+        monkeypatch.setattr(pages, "_take_page", lambda *page: (take(*page), action())[0])
 
     return install
 
@@ -221,3 +223,76 @@ def test_stalled_readers_are_dropped_and_free_their_slots(
 def test_invalid_row_count_is_refused(served: ServedNode, open_list: OpenList) -> None:
     token = served.token()
     assert {open_list(token, rows).status for rows in ("", "0", "-1", "all", "9" * 19)} == {400}
+
+
+def fetch_stored_form(served: ServedNode, path: str, token: str) -> tuple[str, bytes]:
+    headers = {"X_Heroctl_Rows": "100", "X_Heroctl_Form": stored_lists.STORED_FORM}
+    _, head, body = send_raw(served, "GET", path, Authorization=f"Bearer {token}", **headers)
+    return head["Content-Type"], body
+
+
+@pytest.mark.parametrize("prefix", ["", "b"])
+def test_node_decodes_no_value_for_a_client(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, prefix: str
+) -> None:
+    node = served.node
+    node.jobs.put("b", {"image": "é"}, labels={"team": "a"})
+    node.submit(node.jobs.status_command("b", {"running": 1})).result()
+    expected = node.settings.list(prefix), node.jobs.list(prefix)
+    for service in (node.settings, node.jobs):
+        monkeypatch.setattr(type(service), "_build_value", None)
+    client = served.client()
+    assert (client.settings.list(prefix), client.jobs.list(prefix)) == expected
+
+
+@pytest.mark.parametrize("prefix", ["", "b"])
+def test_stored_form_shows_no_more_than_json(served: ServedNode, prefix: str) -> None:
+    """Earlier versions and sealed values need the permission to read."""
+    node = served.node
+    for text in ("former", "current"):
+        node.settings.put("b", text)
+        node.jobs.put("b", {"image": text})
+        node.secrets.put("b", text)
+    node.submit(node.jobs.status_command("b", {})).result()
+    token = served.token({"resource": "*", "name": "*", "actions": ["list"]})
+    for collection, value_type in (("settings", Setting), ("jobs", Job)):
+        getattr(node, collection).list()
+        _, body = fetch_stored_form(served, f"/v1/{collection}?prefix={prefix}", token)
+        assert b"current" in body and b"former" not in body
+        fields = stored_lists.decode_page(body)["items"][0]
+        assert fields.keys() <= {*value_type.__slots__, "created_revision"}
+    assert fetch_stored_form(served, "/v1/secrets", token)[0] == "application/json"
+
+
+def test_incomplete_stored_form_is_not_taken_for_a_list(served: ServedNode) -> None:
+    _, body = fetch_stored_form(served, "/v1/settings", served.token())
+    assert len(stored_lists.decode_page(b"  " + body)["items"]) == len(NAMES)
+    for length in range(len(body)):
+        with pytest.raises(ValueError, match="no end"):
+            stored_lists.decode_page(body[:length])
+
+
+def test_short_list_takes_no_view_and_sees_every_write(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = served.client().settings
+    settings.list()
+    monkeypatch.setattr(pages, "PinnedView", None)
+    settings.put("b2", 1)
+    assert join_names(settings.list("b")) == "bb2"
+    settings.delete("b")
+    page = served.client().get("/v1/settings", {"limit": 2, "after": "b2"}).body
+    assert ([item["name"] for item in page["items"]], page["next"]) == (["c", "d"], "d")
+    assert page["total"] == len(NAMES)
+
+
+def test_page_decodes_only_its_own_rows(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = served.node.settings
+    monkeypatch.setattr(pages, "PAGE_BYTES", 1)
+    built = []
+    build = settings._build_value
+    monkeypatch.setattr(settings, "_build_value", lambda *row: built.append(row[0]) or build(*row))
+    assert served.client().get("/v1/settings").body["next"] == "b"
+    assert built == ["b"]
