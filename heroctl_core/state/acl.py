@@ -222,10 +222,8 @@ def _check_accessor_format(accessor: object) -> None:
 
 def _describe_first_referrer(rows: StateRows, referenced_key: str) -> str:
     """Scan for the first role or token that uses a policy or role, for an error message."""
-    name = referenced_key.partition("/")[2].encode()  # Only rows that contain the name are decoded.
-    return min(
-        f"token {fields['name']}" if key.startswith(TOKEN_PREFIX) else describe_row("acl", key)
-        for part in rows.tables["acl"].parts
-        for key, row in part.items()
-        if name in row and referenced_key in list_referenced_keys(fields := unpack(row))
-    )
+    roles = permissions.iter_referrers(rows, ROLE_PREFIX, referenced_key)
+    if role := min((key for key, _ in roles), default=None):
+        return describe_row("acl", role)
+    tokens = permissions.iter_referrers(rows, TOKEN_PREFIX, referenced_key)
+    return f"token {min(fields['name'] for _, fields in tokens)}"

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from ..base.codec import pack
 from ..base.kinds import RESOURCES as RESOURCES
 from .compatibility import UNKNOWN_IN_VERSION, VERSION
 from .rows import RuleViolation, StateRows, decode_row, quote_field, require_text
@@ -117,7 +118,7 @@ def find_affected_grant_sets(rows: StateRows, key: str, changed_rules: Iterable[
     """
     if key not in rows.acl_references or not any(map(_rule_applies_to_acl_writes, changed_rules)):
         return []
-    keys = {key, *_iter_roles_with_policy(rows, key)}
+    keys = {key, *(role for role, _ in iter_referrers(rows, ROLE_PREFIX, key))}
     return [
         grant_set
         for grant_set in rows.grant_sets.counts
@@ -184,25 +185,22 @@ def _rule_applies_to_acl_writes(rule: Rule) -> bool:
     return rule["resource"] in ("*", "acl") and not {"*", "write"}.isdisjoint(rule["actions"])
 
 
-def _iter_roles_with_policy(rows: StateRows, policy: str) -> Iterator[str]:
-    """Yield the keys of the roles that include a policy."""
+def iter_referrers(rows: StateRows, prefix: str, key: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the key and fields of each row under `prefix` that uses the policy or role `key`."""
+    name = pack(key.partition("/")[2])  # Only rows that contain the name are decoded.
     for part in rows.tables["acl"].parts:
-        for key, row in part.items():
-            if key.startswith(ROLE_PREFIX) and policy in list_referenced_keys(
-                decode_row("acl", key, row)
-            ):
-                yield key
+        for referrer, row in part.items():
+            if referrer.startswith(prefix) and name in row:
+                fields = decode_row("acl", referrer, row)
+                if key in list_referenced_keys(fields):
+                    yield referrer, fields
 
 
 def _find_first_admin_token_name(rows: StateRows) -> str:
     """Scan for the name of the first administrator token, for an error message."""
-    token_rows = (
-        (accessor, _read_acl_row(rows, TOKEN_PREFIX + accessor))
-        for accessor in iter_token_accessors(rows)
-    )
-    return str(
-        min((a, f["name"]) for a, f in token_rows if get_grant_set(f) in rows.administrators)[1]
-    )
+    grants = {grant_set.partition(_SEPARATOR)[0] for grant_set in rows.administrators}
+    tokens = (token for key in grants for token in iter_referrers(rows, TOKEN_PREFIX, key))
+    return str(min((k, f["name"]) for k, f in tokens if get_grant_set(f) in rows.administrators)[1])
 
 
 def _read_acl_row(rows: StateRows, key: str) -> dict[str, Any]:
