@@ -19,7 +19,7 @@ ACTOR_CHARACTERS: Final = 4096  # for an actor's name and source, which audit re
 TRANSACTION_OPERATIONS: Final = 500
 # One deletion by prefix. Other writes wait while its rows are hashed and removed.
 PREFIX_ROWS: Final = 10_000
-PREFIX_BYTES: Final = 32 * MIB
+PREFIX_BYTES: Final = 24 * MIB
 # Locks and backup records may exceed this. No other row is added until the count is below it again,
 # not even in exchange for a deleted one.
 ROWS: Final = 1_000_000

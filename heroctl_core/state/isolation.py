@@ -69,6 +69,11 @@ class CommittedState:
         checkpoint = self.checkpoint
         checkpoint.old_rows.setdefault((kind, key), checkpoint.tables[kind].get(key))
 
+    def preserve_rows(self, kind: str, rows: Part) -> None:
+        """Keep `rows` for readers. Call this before the current command first changes them."""
+        self.preserve_totals(kind)
+        self.checkpoint.old_rows.update({(kind, key): row for key, row in rows.items()})
+
     def preserve_totals(self, kind: str) -> None:
         """Keep a table's totals for readers. Call this before changing them."""
         checkpoint = self.checkpoint

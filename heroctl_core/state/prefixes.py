@@ -18,16 +18,16 @@ def delete_prefix(kind: Kind, rows: StateRows, body: list[Any]) -> None:
     """Delete the rows of `kind` under a prefix. The body is [prefix, digest]."""
     prefix, digest = body
     require_text("the prefix", prefix)
-    names, excess = select_names(rows.tables[kind.table].current_rows(), prefix)
-    if excess is not None:
-        raise RuleViolation("too_large", describe_excess(kind, prefix, len(names)))
+    matches = rows.tables[kind.table].find_rows(prefix, limits.PREFIX_ROWS + 1)
+    if len(matches) > limits.PREFIX_ROWS or sum(map(len, matches.values())) > limits.PREFIX_BYTES:
+        raise RuleViolation("too_large", describe_excess(kind, prefix, len(matches)))
+    names = sorted(matches)
     if digest is not None and digest != hash_names(names):
         raise RuleViolation(
             "conflict",
             f"{kind.collection} under {prefix} have been added or removed, so none was deleted",
         )
-    for name in names:
-        rows.delete(kind.table, name)
+    rows.delete_all(kind.table, {name: matches[name] for name in names})
 
 
 def select_names(table: TableView, prefix: str) -> tuple[list[str], str | None]:
@@ -44,9 +44,9 @@ def hash_names(names: Iterable[str]) -> bytes:
     return sha256("\0".join(names).encode()).digest()
 
 
-def describe_excess(kind: Kind, prefix: str, fitting_count: int) -> str:
-    """Describe the limit that a prefix exceeds, given how many of its rows fit into a deletion."""
+def describe_excess(kind: Kind, prefix: str, row_count: int) -> str:
+    """Describe the limit that the first `row_count` rows under a prefix exceed."""
     limit = f"{limits.PREFIX_ROWS}"
-    if fitting_count < limits.PREFIX_ROWS:
+    if row_count <= limits.PREFIX_ROWS:
         limit = f"{limits.PREFIX_BYTES // limits.MIB} MiB of"
     return f"more than {limit} {kind.collection} start with {prefix}, the limit for one deletion"

@@ -32,6 +32,7 @@ FINGERPRINT_MASK: Final = (1 << 256) - 1  # Fingerprints are sums modulo 2^256.
 STAGED: Final = "staged-"  # the name prefix of tables that a restore has not yet committed
 _FILL_ROWS: Final = 500
 _HASH_STEP_BYTES: Final = 2047
+_KEYS_SEARCHED_PER_CHANGE: Final = 50  # in the time that it takes to update the order of keys
 _NOTED_KEYS: Final = 4096  # The journal keeps this many changes, and a quarter as many as rows.
 
 
@@ -52,6 +53,8 @@ def _hash_to_integer(data: bytes) -> int:
     hashlib releases it for longer input, which a row with its history usually is. In a busy
     process, getting it back takes much longer than the hash.
     """
+    if len(data) <= _HASH_STEP_BYTES:
+        return int.from_bytes(sha256(data).digest())
     digest = sha256(data[:_HASH_STEP_BYTES])
     for start in range(_HASH_STEP_BYTES, len(data), _HASH_STEP_BYTES):
         digest.update(data[start : start + _HASH_STEP_BYTES])
@@ -181,6 +184,43 @@ class Table:
         self.size_bytes -= len(old)
         self.fingerprint = (self.fingerprint - row_digest(self.kind, key, old)) & FINGERPRINT_MASK
         return old
+
+    def delete_all(self, rows: Part) -> None:
+        """Delete existing rows, given with their content. This is faster than `delete`."""
+        digest_total = 0
+        changed_parts: dict[int, Part] = {}
+        for key, row in rows.items():
+            name = key.encode()
+            part_index = zlib.crc32(name) % PART_COUNT
+            part = changed_parts.get(part_index)
+            if part is None:
+                part = changed_parts[part_index] = self._get_writable_part(part_index)
+                self._orders[part_index] = SortedKeys()
+            del part[key]
+            self.size_bytes -= len(row)
+            head = self._digest_prefix + len(name).to_bytes(4) + name
+            digest_total += _hash_to_integer(head + row)
+        self.count -= len(rows)
+        self.fingerprint = (self.fingerprint - digest_total) & FINGERPRINT_MASK
+        self.journal.notes[1].extend(rows)  # The next single change forgets any excess.
+
+    def find_rows(self, prefix: str, limit: int) -> Part:
+        """Return all rows under a prefix, or at least `limit`. Only the writer may call this.
+
+        Unlike a view, it never sorts the whole table, which takes ten times as long as a search.
+        """
+        max_changes = self.count // _KEYS_SEARCHED_PER_CHANGE
+        order = self.journal.derive_order(self.change_count, self.get, max_changes)
+        if order is not None:
+            self.journal.keep(order)
+            return dict(islice(self.current_rows().by_name(prefix), limit))
+        rows: Part = {}
+        for part in self.parts:
+            keys = list(part)  # Copying them first saves time, because it fills the CPU cache.
+            rows.update({key: part[key] for key in keys if key.startswith(prefix)})
+            if len(rows) >= limit:
+                break
+        return rows
 
     def view(self) -> TableView:
         """Return an immutable view, in microseconds. Only the writing thread may call this."""

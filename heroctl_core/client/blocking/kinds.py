@@ -144,7 +144,7 @@ class RemotePrefixDeletable(RemoteVersionedResource[V]):
             The revision of the write, and the number of deleted rows.
 
         Raises:
-            TooLarge: More than 10,000 rows or 32 MiB match.
+            TooLarge: More than 10,000 rows or 24 MiB match.
             Conflict: The caller may delete only some names under the prefix, and rows were added or
                 removed there while its permissions were checked. Call it again with a new id.
             CommandRejected: The write was refused, as Denied or Invalid.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar, cast
+from typing import ClassVar, Final, cast
 
 from ...base.codec import unpack
 from ...base.formatting import shell_quote
@@ -20,6 +20,10 @@ from ..reads import LOCAL, check_list_permission
 from ..values import check_deletion_prefix
 from ..writes import build_rejection_error, document_write
 from .versions import Versioned
+
+# Writes wait while a deletion searches a table whose keys are not sorted yet. A larger table is
+# therefore sorted first, on the caller's thread.
+_SEARCHED_ROWS: Final = 50_000
 
 
 class PrefixDeletable(Versioned[V]):
@@ -45,7 +49,7 @@ class PrefixDeletable(Versioned[V]):
             The revision of the write, and the number of deleted rows.
 
         Raises:
-            TooLarge: More than 10,000 rows or 32 MiB match.
+            TooLarge: More than 10,000 rows or 24 MiB match.
             Conflict: The actor may delete only some names under the prefix, and rows were added or
                 removed there while its permissions were checked. Call it again with a new id.
         """
@@ -60,6 +64,8 @@ class PrefixDeletable(Versioned[V]):
             check_list_permission(actor, self._right, prefix)
         writer = self._writer
         write = writer.prepare(self._prefix_deletion(prefix, digest), actor, request_id)
+        if self._reader.count(self._table) > _SEARCHED_ROWS:
+            self._reader.view(LOCAL).count(self._table, prefix)  # This sorts the keys.
         outcome = writer.wait_for_outcome(write, writer.defer(write, will_wait=True))
         if not isinstance(outcome, Rejected):
             return Deleted(outcome.revision, unpack(cast("bytes", outcome.result)))
@@ -85,7 +91,7 @@ class PrefixDeletable(Versioned[V]):
             if not all(actor.may_see(self._right, name) for name in names):
                 raise build_prefix_denial(actor, "list", self._right, prefix)
         if excess is not None:
-            message = describe_excess(KINDS[self._noun], prefix, len(names))
+            message = describe_excess(KINDS[self._noun], prefix, len(names) + 1)
             raise TooLarge(message, hint=self._suggest_smaller_deletion(names, excess, actor))
         return len(names), hash_names(names)
 

@@ -143,6 +143,8 @@ def check_mixed_cluster(members: Members) -> None:
         with members.connect(number, fail_fast=True) as client:
             with pytest.raises(NotApplied):
                 call_in_transaction(client)
+            with pytest.raises(NotApplied, match=r"needs command schema 12|too old"):
+                client.settings.delete_prefix("plan")
             # An old node does not know the kind. `restore-object` reports that as NotApplied.
             with pytest.raises(NotApplied if members.sources[number] == ROOT else Invalid):
                 restore_row(client)

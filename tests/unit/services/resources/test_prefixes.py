@@ -14,6 +14,7 @@ from heroctl_core.services.catalogue import Catalogue
 from heroctl_core.state.commands import DeletePrefixOfSettings
 from heroctl_core.state.envelope import required_schema
 from heroctl_core.state.invariants import find_violations
+from heroctl_core.state.key_order import KeyOrder
 from heroctl_core.state.outcome import Rejected
 from heroctl_core.state.requests import RequestTable
 from tests.harness.in_memory.replicator import InMemoryReplicator
@@ -189,3 +190,21 @@ def test_large_deletion_ends_no_watch_and_closes_its_audit_block(
         assert len(watch.take()) == 10
     catalogue.watches.close()
     assert replicator.machine.audit.find_chain_error() is None
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_applying_a_deletion_never_sorts_the_table(
+    catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch, is_listed: bool
+) -> None:
+    settings = catalogue.settings
+    fill(settings, "a", "b/2", "b/1", "c")
+    if is_listed:
+        settings.list()
+    before = catalogue.view()
+    with monkeypatch.context() as patch:
+        patch.delattr(KeyOrder, "sort")
+        assert settings.delete_prefix("b/").count == 2
+    assert catalogue.audit.list()[-1].what[1:] == ("delete setting b/1", "delete setting b/2")
+    assert list_names(settings) == ["a", "c"]
+    assert [name for name, _ in before.by_name(settings._table, "b/")] == ["b/1", "b/2"]
+    assert find_violations(catalogue.view()) == []

@@ -61,6 +61,17 @@ def test_saves_of_snapshot_hooks_have_no_command(
     assert "call extension files" in page.text and not UNDO_LINK.search(page.html)
 
 
+def test_deletion_by_prefix_has_one_command(served: ServedNode, browser: ConsoleBrowser) -> None:
+    names = ["a[1]/x", "a[1]/y/z"]
+    for name in names:
+        served.node.settings.put(name, 1)
+    revision = served.node.settings.delete_prefix("a[1]/").revision
+    text, words = read_newest_undo_page(browser)
+    assert "2 settings under a[1]/" in text
+    assert words[2:-1] == ["--before", str(revision), "--deleted"]
+    assert ObjectSelector.parse(words[-1]).select([*names, "a1/x"]) == names
+
+
 def test_hidden_keys_have_no_command(served: ServedNode) -> None:
     TENANTS.bind(served.node).call({"acme": 1})
     token = served.token({"resource": "operator", "name": "*", "actions": ["read"]})
