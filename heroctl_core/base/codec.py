@@ -341,7 +341,7 @@ def unpack(
 def iter_values(data: bytes) -> Iterator[Any]:
     """Yield the complete msgpack values that follow each other in `data`, or raise ValueError."""
     try:
-        yield from msgpack.Unpacker(io.BytesIO(data), raw=False, use_list=False)
+        yield from msgpack.Unpacker(io.BytesIO(data), raw=False)
     except (msgpack.UnpackException, RecursionError) as error:
         raise ValueError(f"not msgpack: {error}") from error
 

@@ -165,11 +165,10 @@ class WatchHistory:
 
 def drop_history(row: bytes) -> bytes:
     """Return a versioned row without its earlier versions."""
-    if _ENCODED_HISTORY not in row:
+    if len(row) < limits.KIB and _ENCODED_HISTORY not in row:  # Decoding is faster for a long row.
         return row
     fields = unpack(row)
-    fields.pop(HISTORY, None)
-    return pack(fields)
+    return row if fields.pop(HISTORY, None) is None else pack(fields)
 
 
 def _drop_earlier_versions(event: Event) -> Event:

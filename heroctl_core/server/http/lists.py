@@ -125,7 +125,8 @@ async def _start_response(exchange: HttpExchange, call: ApiCall, content_type: s
 
 async def _write_part(exchange: HttpExchange, part: bytes) -> None:
     for start in range(0, len(part), _WRITE_BYTES):
-        await exchange.request.write_chunk(part[start : start + _WRITE_BYTES], STALL_TIMEOUT_S)
+        chunk = memoryview(part)[start : start + _WRITE_BYTES]
+        await exchange.request.write_chunk(chunk, STALL_TIMEOUT_S)
 
 
 async def _keep_alive(exchange: HttpExchange, work: Awaitable[T]) -> T:
