@@ -133,6 +133,7 @@ def operation(
             all_query,
             body_schema,
             (lambda: _find_response_type(function)) if returns is None else returns,
+            peek=None,
             is_conditional="expect" in parameters,
             **flags,
         )
@@ -154,7 +155,18 @@ def declare_streaming_route(
     method, path = request.split()
     retry = Retry.SAFE if method == "GET" else Retry.NEVER
     return Route(
-        method, path, handler, name, handler.value, permission, retry, query, Any, returns, **flags
+        method,
+        path,
+        handler,
+        name,
+        handler.value,
+        permission,
+        retry,
+        query,
+        Any,
+        returns,
+        None,
+        **flags,
     )
 
 

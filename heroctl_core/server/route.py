@@ -93,7 +93,7 @@ class Route:
     query: Mapping[str, Query]
     takes: object
     returns: object
-    peek: Callable[[ApiNode, Actor, ApiCall], ApiReply | None] | None = None
+    peek: Callable[[ApiNode, Actor, ApiCall], ApiReply | None] | None
     is_public: bool = False
     is_nonblocking: bool = False
     is_point_read: bool = False

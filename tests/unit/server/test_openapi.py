@@ -255,6 +255,11 @@ OPERATIONS: Final = {
 STREAMING_OPERATION: Final = "watch"  # It is tested separately.
 METHOD_ORDER: Final = ("put", "post", "get", "delete")  # Write before reading and deleting.
 EXTRA_ARGUMENTS: Final[dict[str, dict[str, Any]]] = {
+    **{
+        f"{verb}_{kind}_prefix": {"prefix": "none/"}
+        for verb in ("preview", "delete")
+        for kind in ("secret", "setting")
+    },
     "can": {"token": "x", "action": "read", "resource": "job", "name": "x"},
     "who_can": {"action": "read", "resource": "job", "name": "x"},
     "get_audit_authors": {"revisions": "1"},
