@@ -6,13 +6,15 @@ from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Literal
 
-from ...backup.inventory.catalog import Catalog
+from ...backup.inventory.catalog import Catalog, StoredSnapshot
 from ...backup.inventory.coverage import Assessment, Gap, Listing, ReadResults, Span, assess
 from ...backup.inventory.findings import ExpectedContents
 from ...backup.naming.object_metadata import KEY_IDS
 from ...backup.naming.timelines import StateQuery, TimelineConflict, select_timeline
+from ...backup.storage.parallel import call_in_parallel
 from ...base.clock import format_optional_time, rfc3339
 from ...base.threads.cancellation import iter_cancellable
 from ...crypto.keys import BackupKey, list_key_ids
@@ -209,13 +211,14 @@ def _find_required_key_ids(
     change triggers a new snapshot, so the other segments use the same keys.
     """
     groups: list[tuple[str, ...]] = []
-    for point in span.snapshots:
-        stored = catalog.snapshots[str(point.snapshot)]
-        for storage in stored.storages:
-            with _catch_and_collect_read_error(errors):
-                if key_ids := storage.head(stored.name).metadata.get(KEY_IDS):
-                    groups.append(tuple(key_ids.split(",")))
-                    break
+    snapshots = (catalog.snapshots[str(point.snapshot)] for point in span.snapshots)
+    reads = {stored.name: partial(_read_snapshot_key_ids, stored) for stored in snapshots}
+    for result in call_in_parallel(reads).values():
+        if isinstance(result, HeroctlError):
+            raise result
+        key_ids, failures = result
+        groups += [key_ids] if key_ids else []
+        errors += failures
     revisions = [segment.revision for _, segment in span.segments]
     indexes = {bisect_right(revisions, point.revision) for point in span.snapshots}
     for index in sorted({*indexes, len(revisions) - 1}):
@@ -223,6 +226,16 @@ def _find_required_key_ids(
             with _catch_and_collect_read_error(errors):
                 groups.append(catalog.segments.read_key_ids(span.segments[index][0]))
     return tuple(dict.fromkeys(groups))
+
+
+def _read_snapshot_key_ids(stored: StoredSnapshot) -> tuple[tuple[str, ...], list[HeroctlError]]:
+    """Return the key ids from the first copy that has them, and the errors of the copies before."""
+    errors: list[HeroctlError] = []
+    for storage in stored.storages:
+        with _catch_and_collect_read_error(errors):
+            if key_ids := storage.head(stored.name).metadata.get(KEY_IDS):
+                return tuple(key_ids.split(",")), errors
+    return (), errors
 
 
 @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from threading import Barrier
 from typing import Any
 
 import pytest
@@ -25,6 +26,7 @@ from heroctl_core.recovery.source.verification import verify_destinations
 from heroctl_core.state.commands import PutNode
 from tests.harness.in_memory.bucket import Bucket, get_timeline_id, restore
 from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
+from tests.harness.polling import DEADLINE_S
 
 
 class MirroredSite:
@@ -252,3 +254,12 @@ def test_export_writes_a_whole_archive_or_nothing(site: MirroredSite, tmp_path: 
     with pytest.raises(HeroctlError, match="exists"):
         site.open().export(RecoveryRequest(), file)
     assert load_snapshot_for_replay(file, [KEY]).tables["nodes"].count == 3
+
+
+def test_key_ids_of_snapshots_are_read_in_parallel(
+    site: MirroredSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    both_started = Barrier(len(site.snapshots), timeout=DEADLINE_S)
+    head = site.near.snapshots.head
+    monkeypatch.setattr(site.near.snapshots, "head", lambda n: (both_started.wait(), head(n))[1])
+    assert site.open().describe_timelines().timelines[0].ranges[0].keys == ((KEY.key_id,),)

@@ -1,0 +1,34 @@
+"""Looking up the last stored revisions repeatedly, as the restore plans of a running node do."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from heroctl_core.backup.inventory import catalog
+from heroctl_core.config.model import Backup, Cluster, Config, Storage
+from heroctl_core.recovery.source import stored_ends
+from tests.harness.in_memory.bucket import Bucket
+from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
+
+
+def test_manifest_is_read_once_and_kept_only_while_it_is_listed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bucket = Bucket(tmp_path, "far")
+    cluster = ChangingCluster()
+    name = bucket.store_snapshot(cluster)
+    read_header = Mock(wraps=catalog.read_header)
+    monkeypatch.setattr(catalog, "read_header", read_header)
+    monkeypatch.setattr(stored_ends, "open_locations", lambda _: [bucket.location])
+    backup = Backup(storage=(Storage("local", "far", path=tmp_path),))
+    config = Config(cluster=Cluster(cluster.name), backup=backup)
+    manifests: catalog.ManifestCache = {}
+    first = stored_ends.find_stored_ends(config, [KEY], manifests=manifests)
+    assert stored_ends.find_stored_ends(config, [KEY], manifests=manifests).ends == first.ends
+    assert first.ends and read_header.call_count == 1
+    bucket.snapshots.delete(name)
+    stored_ends.find_stored_ends(config, [KEY], manifests=manifests)
+    assert not manifests
