@@ -552,8 +552,8 @@ def test_read_that_advances_is_not_sent_to_another_node(rig: Rig) -> None:
         lambda stream, timeout_s: receive(stream, expire_after_report(timeout_s)),
     )
     rig.patch("heroctl_core.server.http.connection._PROGRESS_INTERVAL_S", 0)
-    rig.patch(rig.node.jobs, "page", read_slowly)
-    assert rig.start(rig.cp.get, "/v1/jobs").result(DEADLINE_S).body["items"] == []
+    rig.patch(rig.node.metrics, "list", read_slowly)
+    assert rig.start(rig.cp.get, "/v1/metrics").result(DEADLINE_S).body["items"] == []
     assert rig.a.responses[0].received.count(b"102 Processing") == 10
     assert not rig.b.requests
 
