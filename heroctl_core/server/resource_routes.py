@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import zip_longest
@@ -117,7 +117,7 @@ def _peek_list(kind: str, node: ApiNode, actor: Actor, call: ApiCall) -> ApiRepl
 
 
 def _choose_format(kind: str, service: ReadOnlyResource[Any], call: ApiCall) -> PageFormat:
-    def decode(rows: Sequence[StoredRow]) -> Iterable[Any]:
+    def decode(rows: Iterable[StoredRow]) -> Iterable[Any]:
         values = (service._build_value(name, unpack(row)) for name, row in rows)
         is_slow = kind in _SLOW_KINDS
         return service._add_unstored_fields([*values], call.consistency) if is_slow else values
