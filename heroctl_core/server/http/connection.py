@@ -136,7 +136,8 @@ class ApiConnection(asyncio.BufferedProtocol):
         self._progress_due_s = now_s + _PROGRESS_INTERVAL_S
 
     def _send_progress(self, request: IncomingRequest) -> None:
-        if not (request.is_answered or request.is_streaming):
+        # A proxy that speaks HTTP/1.0 would take it for the final response (RFC 9110, 15.2).
+        if not (request.is_answered or request.is_streaming or request.is_http_1_0):
             self.write(b"HTTP/1.1 102 Processing\r\n\r\n")
 
     # -- Request lifecycle

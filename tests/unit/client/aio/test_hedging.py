@@ -558,13 +558,17 @@ def test_read_that_advances_is_not_sent_to_another_node(rig: Rig) -> None:
     assert not rig.b.requests
 
 
-@pytest.mark.parametrize("option", ["keep-alive", PROGRESS_OPTION])
+@pytest.mark.parametrize(
+    ("version", "option", "status"),
+    [("1.1", "keep-alive", 200), ("1.1", PROGRESS_OPTION, 102), ("1.0", PROGRESS_OPTION, 200)],
+)
 def test_check_reports_progress_only_to_a_client_that_asks(
-    served: ServedNode, monkeypatch: pytest.MonkeyPatch, option: str
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, version: str, option: str, status: int
 ) -> None:
+    monkeypatch.setattr(HTTPConnection, "_http_vsn_str", f"HTTP/{version}")
     monkeypatch.setattr("heroctl_core.server.http.connection._PROGRESS_INTERVAL_S", 0)
     body = json.dumps({"operations": [{"action": "delete", "kind": "job", "name": "web"}]})
     headers = {"Authorization": f"Bearer {served.token()}", "Content-Type": "application/json"}
     with closing(HTTPConnection(served.address, timeout=DEADLINE_S)) as connection:
         connection.request("POST", "/v1/check", body, headers | {"Connection": option})
-        assert connection.getresponse().status == (102 if option == PROGRESS_OPTION else 200)
+        assert connection.getresponse().status == status
