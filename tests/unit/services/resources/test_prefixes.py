@@ -16,6 +16,7 @@ from heroctl_core.state.envelope import required_schema
 from heroctl_core.state.invariants import find_violations
 from heroctl_core.state.key_order import KeyOrder
 from heroctl_core.state.outcome import Rejected
+from heroctl_core.state.prefixes import hash_names
 from heroctl_core.state.requests import RequestTable
 from tests.harness.in_memory.replicator import InMemoryReplicator
 from tests.harness.watches import actor, wait_for_dispatch
@@ -125,7 +126,10 @@ def test_each_row_needs_the_permission_of_a_single_deletion(
     assert list_names(settings) == ["app/a", name]
 
 
-@pytest.mark.parametrize("rules", [[allow("*-test")], [allow("*"), deny("*-key")], []])
+@pytest.mark.parametrize(
+    "rules",
+    [[allow("*-test")], [allow("*"), deny("*-key")], [allow("*"), deny("db*"), deny("dx*")], []],
+)
 def test_refusal_does_not_tell_whether_a_forbidden_name_exists(
     catalogue: Catalogue, rules: list[Rule]
 ) -> None:
@@ -143,6 +147,53 @@ def test_preview_counts_no_hidden_row(catalogue: Catalogue) -> None:
         catalogue.settings._preview_deletion("app/", caller)
     with pytest.raises(Denied):
         catalogue.settings._delete_prefix("app/h", b"guess", None, caller)
+
+
+def test_preview_needs_the_permissions_to_list_and_to_delete(catalogue: Catalogue) -> None:
+    fill(catalogue.settings, "app/a")
+    with pytest.raises(Denied):
+        catalogue.settings._preview_deletion("app/", actor(Rule("setting", "*", ("list",))))
+    with pytest.raises(Denied):  # A count of zero would tell that no such name exists.
+        catalogue.settings._preview_deletion("none/", actor(allow("*")))
+
+
+def test_repeated_deletion_of_a_callers_own_rows_is_not_refused(catalogue: Catalogue) -> None:
+    assert catalogue.settings.delete_prefix("app/", actor=actor(allow("app/a*"))).count == 0
+
+
+def test_hint_names_no_hidden_row(catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "PREFIX_ROWS", 1)
+    fill(catalogue.settings, "app/hidden-1", "app/hidden-2")
+    with pytest.raises(TooLarge) as refusal:
+        catalogue.settings.delete_prefix("app/", actor=actor(allow("*")))
+    assert "hidden" not in str(refusal.value.hint)
+
+
+def test_callers_digest_must_match_the_names_that_were_checked(catalogue: Catalogue) -> None:
+    settings = catalogue.settings
+    caller = actor(Rule("setting", "app/*", ("*",)), deny("app/keep"))
+    fill(settings, "app/aapp/b")
+    _, digest = settings._preview_deletion("app/", caller)
+    settings.delete("app/aapp/b")
+    fill(settings, "app/a", "app/b")
+    for each in (OPERATOR, caller):
+        with pytest.raises(Conflict):
+            settings._delete_prefix("app/", digest, None, each)
+    # The caller predicts a forbidden row, which appears after the check.
+    command = DeletePrefixOfSettings("app/", hash_names(["app/a", "app/b", "app/keep"]))
+    write = catalogue.writer.prepare(command, caller, None)
+    fill(settings, "app/keep")
+    assert isinstance(catalogue.writer.wait_for_outcome(write, None), Rejected)
+
+
+def test_denied_retry_deletes_nothing_if_its_outcome_is_forgotten_meanwhile(
+    catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(catalogue.settings, "app/a")
+    monkeypatch.setattr(catalogue.writer, "has_outcome", lambda *_: True)
+    with pytest.raises(Conflict):
+        catalogue.settings.delete_prefix("app/", request_id="once", actor=actor())
+    assert list_names(catalogue.settings) == ["app/a"]
 
 
 def test_forbidden_row_that_appears_after_the_check_stops_the_deletion(
