@@ -545,6 +545,11 @@ def test_read_that_advances_is_not_sent_to_another_node(rig: Rig) -> None:
             raise_if_cancelled()
         return []
 
+    def refuse_hedging(*_: object) -> None:
+        reports.release(10)
+        raise AssertionError("the read was overdue")
+
+    rig.patch(rig.package.calls, "HedgedRequest", refuse_hedging)
     rig.patch(rig.package.connection, "monotonic", lambda: clock_s[0])
     rig.patch(
         rig.package.backend.SocketStream,
