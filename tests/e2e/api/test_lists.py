@@ -41,7 +41,7 @@ def list_while_leader_dies(cluster: LocalCluster, addresses: list[str]) -> Rows:
     feed = ResponseParser.feed
 
     def kill_and_feed(parser: ResponseParser, data: bytes) -> None:
-        if b'"items"' in data and threading.current_thread() is threading.main_thread():
+        if PREFIX.encode() in data and threading.current_thread() is threading.main_thread():
             cluster.kill(leader.name)
         feed(parser, data)
 
