@@ -1,4 +1,4 @@
-"""How reads, watches, locks, writes and catch-up through a client compare with etcd's.
+"""How reads, lists, watches, locks, writes, catch-up and commands compare with etcd's.
 
 Both systems run three nodes on the same disk, with fsync and 256-byte values. Python clients use
 plain TCP to one node, and HeroCtl's carry a token. Each round measures HeroCtl and then etcd's
@@ -9,7 +9,9 @@ With `--baseline`, each row has at least five rounds, which also measure a relea
 clients are driven by a second process, which runs this module.
 
 Clients use the leader unless the row names a follower. Each watcher and each lock waiter has its
-own connection. The run takes five to ten minutes, and fails if a member of etcd exits.
+own connection. The run takes a quarter of an hour, and fails if a member of etcd exits.
+
+Lists, deletions and commands use one node, and their workload modules describe their rows.
 """
 
 from __future__ import annotations
@@ -60,6 +62,7 @@ class Row:
     at_most: float | None = None
     at_least: float | None = None
     reference: str = "etcd"  # What HeroCtl is compared with.
+    is_new: bool = False  # Whether the previous release lacks the feature.
 
 
 ROWS: Final = {
@@ -140,6 +143,7 @@ ROWS: Final = {
         delete_workload.prepare_deletion,
         9,
         at_most=3,
+        is_new=True,
     ),
     "return": Row(
         "a restarted node catches up", "s", catch_up_workload.prepare_catch_up, 5, at_most=2.2
@@ -177,6 +181,7 @@ _DETAILS: Final = {
 def _list_lines(name: str, row: Row) -> list[Line]:
     lines = [
         Line(f"{name}_ratio", f"{row.text} / {row.reference}", "", row.at_most, row.at_least),
+        Line(f"{name}_gateway_ratio", "  / etcd's JSON gateway", ""),
         Line(f"{name}_baseline_ratio", "  time / baseline", ""),
     ]
     sides = {"heroctl": "HeroCtl", "baseline": "baseline", row.reference: row.reference}
@@ -218,7 +223,7 @@ def _measure_row(name: str, rounds: int, baseline: Environment | None) -> dict[s
     with ExitStack() as stack:
         ours, theirs = row.prepare(stack)
         versions = [("heroctl", ours)]
-        if baseline is not None:
+        if baseline is not None and not row.is_new:
             versions.append(("baseline", stack.enter_context(_prepare_baseline(name, baseline))))
             rounds = rounds or max(row.rounds, BASELINE_ROUNDS)
         orders = (order_for_round(versions, number) for number in range(rounds or row.rounds))
@@ -237,7 +242,10 @@ def _measure_round(
     if not theirs:
         return figures
     choose_best = min if row.at_least is None else max
-    best = choose_best((api() for api in theirs), key=lambda f: f["value"])
+    results = [api() for api in theirs]
+    best = choose_best(results, key=lambda f: f["value"])
+    if len(results) > 1:  # The first is the gateway, which speaks HTTP as HeroCtl does.
+        figures["gateway_ratio"] = figures["heroctl_value"] / results[0]["value"]
     figures["ratio"] = figures["heroctl_value"] / best["value"]
     return figures | prefixed(row.reference, best)
 

@@ -45,7 +45,7 @@ RUNS: Final = {
     "diff": SmallRun(),
     "diskless": SmallRun(),
     "embedded": SmallRun(),
-    "etcd": SmallRun("--rounds 1", omitted="baseline|cpu|answers"),
+    "etcd": SmallRun("--rounds 1", omitted="baseline|cpu|answers|gateway"),
     "failover": SmallRun("--rounds 1 --timeouts-ms 1000", omitted=r"^\d|_300"),
     "growth": SmallRun(),
     "hooks": SmallRun(),
