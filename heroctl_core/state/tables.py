@@ -96,13 +96,14 @@ class Table:
     def __init__(self, kind: str) -> None:
         self.kind = kind
         self._digest_prefix = _digest_prefix(kind)
-        self.parts: list[Part] = [{} for _ in range(PART_COUNT)]
+        # Most tables stay empty, and so many new dicts would soon cause a full garbage collection.
+        self.parts: list[Part] = [{}] * PART_COUNT
         self._orders = [NO_KEYS] * PART_COUNT
         self.journal = KeyJournal()
         self.count = self.size_bytes = 0  # The size counts rows but not keys.
         self.fingerprint = 0
         self.version = 0  # the newest extension version that wrote here; 0 if built in or unknown
-        self._shared = bytearray(PART_COUNT)  # 1 if a view may share the dict
+        self._shared = bytearray(b"\x01" * PART_COUNT)  # 1 if a view or part may share the dict
         self._views: weakref.WeakSet[TableView] = weakref.WeakSet()
 
     @staticmethod
@@ -250,9 +251,9 @@ class Table:
             self.journal.forget(len(keys) // 2)
 
     def _get_writable_part(self, part_index: int) -> Part:
-        """Return one of the table's dicts for writing, copying it first if a reader shares it."""
+        """Return one of the table's dicts for writing, copying it first if it is shared."""
         if self._shared[part_index]:
-            if len(self._views):
+            if len(self._views) or not self.parts[part_index]:
                 self.parts[part_index] = self.parts[part_index].copy()
             self._shared[part_index] = 0
         return self.parts[part_index]

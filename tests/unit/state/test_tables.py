@@ -238,3 +238,9 @@ def test_row_digest_is_the_sha256_of_the_whole_row(size: int) -> None:
     """Long rows are hashed in steps, which must not change any stored fingerprint."""
     row = bytes(number % 251 for number in range(size))
     assert row_digest("jobs", "a", row) == int.from_bytes(sha256(b"jobs\0\0\0\0\1a" + row).digest())
+
+
+def test_table_allocates_a_dict_only_for_a_part_with_rows() -> None:
+    table = make_table(2)
+    assert len(set(map(id, table.parts))) == 3
+    assert sum(map(len, table.parts)) == 2
