@@ -230,6 +230,8 @@ def _find_required_key_ids(
 
 def _read_snapshot_key_ids(stored: StoredSnapshot) -> tuple[tuple[str, ...], list[HeroctlError]]:
     """Return the key ids from the first copy that has them, and the errors of the copies before."""
+    if stored._key_ids:
+        return stored._key_ids, []
     errors: list[HeroctlError] = []
     for storage in stored.storages:
         with _catch_and_collect_read_error(errors):

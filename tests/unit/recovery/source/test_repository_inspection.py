@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from threading import Barrier
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -259,7 +260,20 @@ def test_export_writes_a_whole_archive_or_nothing(site: MirroredSite, tmp_path: 
 def test_key_ids_of_snapshots_are_read_in_parallel(
     site: MirroredSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("heroctl_core.backup.inventory.catalog.peek_key_ids", lambda *_: ())
     both_started = Barrier(len(site.snapshots), timeout=DEADLINE_S)
-    head = site.near.snapshots.head
-    monkeypatch.setattr(site.near.snapshots, "head", lambda n: (both_started.wait(), head(n))[1])
+    head = site.far.snapshots.head
+    monkeypatch.setattr(site.far.snapshots, "head", lambda n: (both_started.wait(), head(n))[1])
     assert site.open().describe_timelines().timelines[0].ranges[0].keys == ((KEY.key_id,),)
+
+
+def test_manifest_and_key_ids_of_a_snapshot_take_one_request(
+    site: MirroredSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    head = Mock()
+    for storage in (site.near.snapshots, site.far.snapshots):
+        monkeypatch.setattr(storage, "head", head)
+    read_start = Mock(wraps=site.far.snapshots.read_start)
+    monkeypatch.setattr(site.far.snapshots, "read_start", read_start)
+    assert site.open().describe_timelines().timelines[0].ranges[0].keys == ((KEY.key_id,),)
+    assert (read_start.call_count, head.call_count) == (len(site.snapshots), 0)
