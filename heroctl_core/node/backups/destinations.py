@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from ...backup.conflicts.timeline_survey import TimelineSurveyor
-from ...backup.inventory.catalog import Location
+from ...backup.inventory.catalog import Location, ManifestCache
 from ...backup.inventory.destination_contents import (
     describe_destinations,
     list_stored_archives,
@@ -81,13 +81,14 @@ def open_timeline_surveyor(
     replicator: Replicator,
     storages: Sequence[BackupStorage],
     keys: Sequence[BackupKey],
+    manifests: ManifestCache | None = None,
 ) -> TimelineSurveyor:
     """Build the service that scans `storages` for conflicting backup histories."""
     segments = {
         destination.name: open_segment_storage(destination) for destination in config.backup.storage
     }
     locations = [Location(storage, segments.get(storage.name)) for storage in storages]
-    return TimelineSurveyor(replicator, locations, config.cluster.name, keys)
+    return TimelineSurveyor(replicator, locations, config.cluster.name, keys, manifests)
 
 
 def open_local_storage(config: Config, data_dir: DataDirectory) -> BackupStorage:

@@ -7,11 +7,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from heroctl_core import ControlPlane
 from heroctl_core.backup.inventory import catalog
 from heroctl_core.config.model import Backup, Cluster, Config, Storage
+from heroctl_core.crypto.keys import generate_key_file
 from heroctl_core.recovery.source import stored_ends
 from tests.harness.in_memory.bucket import Bucket
 from tests.harness.in_memory.changing_cluster import KEY, ChangingCluster
+from tests.harness.polling import wait
 
 
 def test_manifest_is_read_once_and_kept_only_while_it_is_listed(
@@ -32,3 +35,17 @@ def test_manifest_is_read_once_and_kept_only_while_it_is_listed(
     bucket.snapshots.delete(name)
     stored_ends.find_stored_ends(config, [KEY], manifests=manifests)
     assert not manifests
+
+
+@pytest.mark.process
+def test_first_restore_plan_reuses_the_manifests_that_the_scheduler_has_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    generate_key_file(tmp_path / "key")
+    (far := tmp_path / "far").mkdir()
+    with ControlPlane.open(data_dir=tmp_path / "data", key_file=tmp_path / "key", backup=far) as cp:
+        wiring = cp._wiring
+        wait(lambda: list(far.rglob("*.tar.gz")) and wiring.backups.manifests)
+        monkeypatch.setattr(catalog, "read_header", read_header := Mock())
+        assert wiring.lifecycle._find_last_backed_up_revisions().ends
+        read_header.assert_not_called()
