@@ -1,4 +1,4 @@
-"""Whether everyday operations grow faster than their job, or hold up another writer.
+"""How everyday operations grow with their job, and how long they hold up another writer.
 
 Each operation runs once at a usual size and once at ten times that size: through an embedded node,
 through `Client` and the command line on three nodes with TLS, and on a node whose MinIO bucket has
