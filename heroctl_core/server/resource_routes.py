@@ -74,14 +74,16 @@ def declare_read_routes(
         service: ReadOnlyResource[Any] = get_service(node, kind)
         prefix = call.query.get("prefix", "")
         selector = call.selector
+        contains = call.query.get("contains", "")
         predicate = _build_row_filter(call)
 
         def select_rows(after: str | None, before: str | None) -> Iterator[StoredRow]:
-            consistency = call.consistency
-            return service._select(prefix, selector, predicate, consistency, actor, after, before)
+            return service._select(
+                prefix, selector, predicate, call.consistency, actor, after, before, contains
+            )
 
         def count_rows() -> int | None:
-            is_filtered = selector or predicate or not actor.sees_all(service._right)
+            is_filtered = selector or predicate or contains or not actor.sees_all(service._right)
             if is_filtered or not service._keyed_by_name:
                 return None
             return node.view(consistency="stale").count(service._table, service._prefix + prefix)
@@ -147,10 +149,8 @@ def must_search_allocations(route: Route, actor: Actor, names: Mapping[str, str]
 
 
 def _build_row_filter(call: ApiCall) -> Callable[[Fields], bool] | None:
-    """Return a predicate for the query's filters other than prefix and labels, or None."""
+    """Return a predicate for the query's filters other than name and labels, or None."""
     predicates: list[Callable[[Fields], bool]] = []
-    if text := call.query.get("contains", "").casefold():
-        predicates.append(lambda fields: text in fields["name"].casefold())
     if call.parse_flag("lacks_copies"):
         predicates.append(is_missing_replicas)
     if (since := call.query.get("changed_since")) is not None:

@@ -177,6 +177,7 @@ class ReadOnlyResource(Service, Generic[V]):
         actor: Actor,
         after: str | None,
         before: str | None,
+        contains: str = "",
     ) -> Iterator[StoredRow]:
         """Return the matching rows that the actor may see, by name, and backward with `before`."""
         check_list_permission(actor, self._right, prefix)
@@ -188,6 +189,8 @@ class ReadOnlyResource(Service, Generic[V]):
         rows = iter_cancellable(
             chain.from_iterable(self._iter_range(view, each, after, before) for each in ranges)
         )
+        if text := contains.casefold():
+            rows = (row for row in rows if text in row[0].casefold())
         if not is_all_visible:
             rows = (row for row in rows if actor.may_see(self._right, row[0]))
 
