@@ -8,6 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from hashlib import sha256
 from typing import Final
 
@@ -22,8 +23,9 @@ from ...base.token_text import TOKEN_PATTERN
 from ...errors import CommandRejected, NoLeader, TooLarge, UsageError
 from ...state.permissions import ACTIONS, POLICY_PREFIX, RESOURCES, ROLE_PREFIX, TOKEN_PREFIX
 from ...values.deny_patterns import list_pattern_warnings
-from ...values.permissions import Decision, Policy, Token, TokenWritten
+from ...values.permissions import Decision, Policy, Token, TokenWritten, parse_stored_rules
 from ..reads import LOCAL, Consistency, Fields, StateReader, check_type, document_read
+from ..resources.selectors import find_literal_prefix
 from ..values import invalid_input
 from ..writes import CommandWriter
 from .authorization import (
@@ -293,7 +295,8 @@ class Acl(Service):
         decisions = {}
         by_grants: dict[object, Decision] = {}  # Thousands of tokens usually share a few grants.
         now_ms = self._time_ms()
-        for token in self.list_tokens(consistency=consistency, actor=actor):
+        could_allow = self._build_grant_filter(action, resource, name)
+        for token in self.tokens.page(fits=could_allow, consistency=consistency, actor=actor):
             is_expired = token.expires_ms is not None and now_ms >= token.expires_ms
             if is_expired or not actor.may("read", "acl", token.name):
                 continue
@@ -313,6 +316,37 @@ class Acl(Service):
             for token, decision in decisions.items()
             if decision.allowed
         }
+
+    def _build_grant_filter(
+        self, action: str, resource: str, name: str
+    ) -> Callable[[Fields], bool]:
+        """Return a predicate that is false for a token's row if none of its rules could allow this.
+
+        It reads each policy and role once, and compiles no pattern.
+        """
+        is_secret_read = (action, resource) == ("read", "secret")
+
+        @cache
+        def is_relevant_policy(policy: str) -> bool:
+            fields = self._find_acl_row(POLICY_PREFIX + policy)
+            return any(
+                (
+                    rule.covers_action(action, resource)
+                    and name.startswith(find_literal_prefix(rule.name))
+                )
+                or (is_secret_read and rule.covers_action("run", "node"))
+                for rule in parse_stored_rules(fields["rules"] if fields else ())
+            )
+
+        @cache
+        def is_relevant_role(role: str) -> bool:
+            fields = self._find_acl_row(ROLE_PREFIX + role)
+            return fields is not None and any(map(is_relevant_policy, fields["policies"]))
+
+        return lambda token: (
+            any(map(is_relevant_policy, token["policies"]))
+            or any(map(is_relevant_role, token.get("roles", ())))
+        )
 
     def _list_deny_mistakes(self) -> tuple[str, ...]:
         """Describe the stored deny rules that probably protect nothing. Never blocks."""

@@ -13,7 +13,7 @@ import dataclasses
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import sha256
-from itertools import islice
+from itertools import islice, zip_longest
 from operator import itemgetter
 from typing import Any, Final
 
@@ -27,6 +27,7 @@ from ...state.acl import BOOTSTRAP
 from ...state.acl_commands import Bootstrap, DeleteToken, PutToken
 from ...state.commands import Command
 from ...state.permissions import POLICY_PREFIX, ROLE_PREFIX, TOKEN_PREFIX
+from ...state.table_view import Part
 from ...state.view import View
 from ...values.permissions import Token, TokenWritten
 from ...values.value import build_row_value
@@ -44,6 +45,7 @@ from .token_expiry import is_long_lived
 
 SECRET_BYTES: Final = 32
 _DELETE_BATCH_SIZE: Final = 500  # Batching keeps the number of log entries low.
+_NO_ROWS: Final[Part] = {}
 
 
 class Tokens(AclResource[Token], kind="token"):
@@ -61,8 +63,9 @@ class Tokens(AclResource[Token], kind="token"):
     ) -> None:
         super().__init__(writer, reader)
         self._entropy = entropy
-        # The table's fingerprint, and the (name, key) of each token in order.
-        self._by_name: tuple[int | None, builtins.list[tuple[str, str]]] = (None, [])
+        # The table's fingerprint, a copy of its dicts, and the (name, key) of each token in order.
+        self._by_name: tuple[int | None, builtins.list[Part], builtins.list[tuple[str, str]]]
+        self._by_name = (None, [], [])
 
     def put_command(
         self,
@@ -318,14 +321,28 @@ class Tokens(AclResource[Token], kind="token"):
     def _get_token_name_index(self, view: View) -> builtins.list[tuple[str, str]]:
         """Return the (name, row key) of every token, sorted by name.
 
-        Token rows are stored by accessor (public id), so this index is cached until the table
-        changes.
+        Token rows are stored by accessor (public id), so this index is cached, and only the rows
+        that differ from the cached ones are decoded.
         """
-        fingerprint, index = self._by_name
+        fingerprint, old_parts, index = self._by_name
         if fingerprint != view.fingerprint("acl"):
-            rows = iter_cancellable(view.items("acl", TOKEN_PREFIX))
-            index = sorted((self._get_row_name(key, row), key) for key, row in rows)
-            self._by_name = view.fingerprint("acl"), index
+            parts = []
+            outdated: set[str] = set()
+            added: builtins.list[tuple[str, str]] = []
+            pairs = zip_longest(old_parts, view.tables["acl"].parts, fillvalue=_NO_ROWS)
+            for old, new in iter_cancellable(pairs):
+                if old == new:
+                    parts.append(old)
+                    continue
+                parts.append(new.copy())  # The table changes its dicts once the view is gone.
+                outdated.update(key for key, _ in old.items() - new.items())
+                added += (
+                    (self._get_row_name(key, row), key)
+                    for key, row in new.items() - old.items()
+                    if key.startswith(TOKEN_PREFIX)
+                )
+            index = sorted([entry for entry in index if entry[1] not in outdated] + added)
+            self._by_name = view.fingerprint("acl"), parts, index
         return index
 
     def _to_row_id(self, name: str) -> str:
