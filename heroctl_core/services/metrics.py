@@ -8,6 +8,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import chain, groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -22,6 +23,7 @@ from ..state.commands import AppendMetrics, Command, DeleteMetrics, ExpireMetric
 from ..state.metrics import (
     BLOCK_MS,
     block_start_ms,
+    decode_block_columns,
     decode_block_samples,
     series_key,
     series_key_of_block,
@@ -32,7 +34,6 @@ from .access_control.authorization import OPERATOR, Actor, check_actor_type, che
 from .access_control.command_permissions import check_command_permissions
 from .reads import (
     Consistency,
-    Fields,
     StateReader,
     check_list_permission,
     check_type,
@@ -44,6 +45,7 @@ from .values import invalid_input, validate_text_map
 from .writes import SERIES_HINT, CommandWriter, document_write
 
 if TYPE_CHECKING:
+    from ..state.key_order import KeyOrder
     from ..state.view import View
 
 
@@ -54,6 +56,8 @@ class Metrics(Service):
         self._writer = writer
         self._reader = reader
         self._shares = shares
+        # The keys of the metrics table, and the series that they make up, by key prefix in order.
+        self._index: tuple[KeyOrder | None, dict[str, _SeriesBlocks]] = (None, {})
 
     @document_write
     def append(
@@ -174,20 +178,24 @@ class Metrics(Service):
         view = self._reader.view(consistency)
         results = []
         count = 0
-        for blocks in iter_cancellable(_find_series_by_prefix(view, f"{series}/")):
-            series_labels = blocks.labels
-            if not all(term.matches(series_labels) for term in terms):
+        matching = self._find_series(view, f"{series}/")
+        for term in terms:
+            matching = [blocks for blocks in matching if term.matches(blocks.labels)]
+        for blocks in iter_cancellable(matching):
+            times, values = blocks.read_columns(view, start_ms, end_ms)
+            if not times:
                 continue
-            samples = blocks.read_samples(start_ms, end_ms)
-            if not samples:
-                continue
-            values = [value for _, value in samples]
-            points = tuple(samples if step_ms is None else downsample(samples, step_ms, aggregate))
+            points = tuple(
+                zip(times, values, strict=True)
+                if step_ms is None
+                else downsample(times, values, step_ms, aggregate)
+            )
             (first_ms, _) = points[0]
             (last_ms, last) = points[-1]
+            own_labels = dict(blocks.labels)
             results.append(
                 MetricSeries(
-                    series, series_labels, points, first_ms, last_ms, last, min(values), max(values)
+                    series, own_labels, points, first_ms, last_ms, last, min(values), max(values)
                 )
             )
             count += len(points)
@@ -222,10 +230,10 @@ class Metrics(Service):
         validate_page_arguments(prefix, after, limit)
         view = self._reader.view(consistency)
         summaries = []
-        for blocks in iter_cancellable(_find_series_by_prefix(view, prefix)):
-            series = blocks.prefix.partition("/")[0]
+        for blocks in iter_cancellable(self._find_series(view, prefix)):
+            series = blocks.keys[0].partition("/")[0]
             if (after is None or series > after) and actor.may_see("metrics", series):
-                summaries.append(blocks.summarize())
+                summaries.append(blocks.summarize(view))
         summaries.sort(key=lambda item: (item.series, sorted(item.labels.items())))
         return summaries[:limit]
 
@@ -272,6 +280,25 @@ class Metrics(Service):
         check_permission(actor, "delete", "metrics", as_text(series))
         return self._writer.write(self.delete_command(series, labels=labels), actor, request_id)
 
+    def _find_series(self, view: View, prefix: str) -> Sequence[_SeriesBlocks]:
+        """Return the series whose key starts with `prefix`.
+
+        The index is rebuilt only when a block comes or goes. A key contains the hash of its series'
+        labels, so labels that were decoded once stay valid.
+        """
+        order = view.tables["metrics"]._get_order()
+        indexed_order, index = self._index
+        if order is not indexed_order:
+            known, index = index, {}
+            all_keys = chain.from_iterable(order.iter_slices(range(len(order))))
+            for series, group in groupby(all_keys, series_key_of_block):
+                keys = tuple(group)
+                old = known.get(series)
+                labels = old.labels if old else _decode_block(view, keys[-1])["labels"]
+                index[series] = _SeriesBlocks(labels, keys)
+            self._index = order, index
+        return [blocks for series, blocks in index.items() if series.startswith(prefix)]
+
     def _expire(self, before_ms: int) -> None:
         """Delete the blocks that ended before `before_ms`, to enforce the retention window."""
         self._writer.write(ExpireMetrics(before_ms), OPERATOR)
@@ -283,49 +310,32 @@ def compute_window_start_ms(now_ms: int) -> int:
 
 
 class _SeriesBlocks(NamedTuple):
-    """Lazy access to the stored blocks of one series.
+    """The labels of one series, and the keys of its blocks in time order."""
 
-    There can be a thousand series with thirty blocks each, so a block is decoded only if it is
-    needed. `numbers` lists the block numbers of all series in time order.
-    """
+    labels: dict[str, str]
+    keys: tuple[str, ...]
 
-    view: View
-    prefix: str
-    numbers: Sequence[str]
+    def read_columns(
+        self, view: View, start_ms: int, end_ms: int | None
+    ) -> tuple[list[int], list[float]]:
+        """Return the times and values from `start_ms` up to, but not including, `end_ms`."""
+        times: list[int] = []
+        values: list[float] = []
+        for key in self.keys:
+            block_ms = block_start_ms(key)
+            if start_ms < block_ms + BLOCK_MS and (end_ms is None or block_ms < end_ms):
+                block_times, block_values = decode_block_columns(key, _decode_block(view, key))
+                times += block_times
+                values += block_values
+        begin = bisect_left(times, start_ms)
+        end = len(times) if end_ms is None else bisect_left(times, end_ms)
+        return times[begin:end], values[begin:end]
 
-    def decode_blocks(self, numbers: Iterable[str]) -> Iterator[tuple[str, Fields]]:
-        """Yield the key and the decoded fields of each block in `numbers` that exists."""
-        for number in numbers:
-            key = self.prefix + number
-            if (row := self.view.get("metrics", key)) is not None:
-                yield key, unpack(row)
-
-    @property
-    def labels(self) -> dict[str, str]:
-        """The labels of the series, which every block repeats."""
-        _, fields = next(self.decode_blocks(reversed(self.numbers)))
-        labels: dict[str, str] = fields["labels"]
-        return labels
-
-    def read_samples(self, start_ms: int, end_ms: int | None) -> list[Sample]:
-        """Return the samples from `start_ms` up to, but not including, `end_ms`."""
-        samples: list[Sample] = []
-        last_block = math.inf if end_ms is None else (end_ms - 1) // BLOCK_MS
-        numbers = (n for n in self.numbers if start_ms // BLOCK_MS <= int(n) <= last_block)
-        for key, fields in self.decode_blocks(numbers):
-            samples += decode_block_samples(key, fields)
-        begin = bisect_left(samples, start_ms, key=_get_sample_time_ms)
-        end = (
-            len(samples)
-            if end_ms is None
-            else bisect_left(samples, end_ms, key=_get_sample_time_ms)
-        )
-        return samples[begin:end]
-
-    def summarize(self) -> MetricSeries:
+    def summarize(self, view: View) -> MetricSeries:
         """Return a summary of the series, without its samples."""
-        oldest, first = next(self.decode_blocks(self.numbers))
-        newest, fields = next(self.decode_blocks(reversed(self.numbers)))
+        oldest, newest = self.keys[0], self.keys[-1]
+        first = _decode_block(view, oldest)
+        fields = _decode_block(view, newest)
         return MetricSeries(
             series=fields["series"],
             labels=fields["labels"],
@@ -338,15 +348,8 @@ class _SeriesBlocks(NamedTuple):
         )
 
 
-def _find_series_by_prefix(view: View, prefix: str) -> Iterator[_SeriesBlocks]:
-    """Return the blocks of each series whose key starts with `prefix`."""
-    parts = view.tables["metrics"].parts
-    keys = [key for part in parts for key in part if key.startswith(prefix)]
-    numbers = sorted({key.rpartition("/")[2] for key in keys})
-    return (
-        _SeriesBlocks(view, series, numbers)
-        for series in {series_key_of_block(key) for key in keys}
-    )
+def _decode_block(view: View, key: str) -> Any:
+    return unpack(view.get("metrics", key) or b"")
 
 
 def _compute_mean(values: list[float]) -> float:
@@ -372,20 +375,19 @@ def validate_downsampling(step_ms: object, aggregate: str) -> None:
         raise invalid_input(f"aggregate is {quote(aggregate)}; allowed: {', '.join(AGGREGATES)}")
 
 
-_get_sample_time_ms: Final = itemgetter(0)
-
-
-def downsample(samples: Sequence[Sample], step_ms: int, aggregate: str) -> Iterator[Sample]:
+def downsample(
+    times: list[int], values: list[float], step_ms: int, aggregate: str
+) -> Iterator[Sample]:
     """Yield one aggregated sample at the start of each step that contains samples.
 
-    Steps are aligned to the Unix epoch. `samples` must be sorted by time.
+    Steps are aligned to the Unix epoch. `times` must be sorted.
     """
     combine = AGGREGATES[aggregate]
     begin = 0
-    while begin < len(samples):
-        step = samples[begin][0] // step_ms * step_ms
-        end = bisect_left(samples, step + step_ms, begin, key=_get_sample_time_ms)
-        yield step, combine([value for _, value in samples[begin:end]])
+    while begin < len(times):
+        step = times[begin] // step_ms * step_ms
+        end = bisect_left(times, step + step_ms, begin)
+        yield step, combine(values[begin:end])
         begin = end
 
 

@@ -150,13 +150,18 @@ def rebuild_series_blocks(rows: StateRows) -> None:
 
 def decode_block_samples(key: str, fields: dict[str, Any]) -> list[Sample]:
     """Decode the samples of a block, oldest first, or raise ValueError if it is inconsistent."""
+    return list(zip(*decode_block_columns(key, fields), strict=True))
+
+
+def decode_block_columns(key: str, fields: dict[str, Any]) -> tuple[list[int], list[float]]:
+    """Decode the times and the values of a block, or raise ValueError if it is inconsistent."""
     rise = 0 if "rise" in fields else points.NO_RISE
-    start_ms = block_start_ms(key)
-    scale = fields["scale"]
-    samples = points.decode_samples(fields["points"], start_ms=start_ms, scale=scale, rise=rise)
-    if len(samples) != fields["count"]:
-        raise ValueError(f"{len(samples)} samples, but the block's count is {fields['count']}")
-    return samples
+    times, values = points.decode_columns(
+        fields["points"], start_ms=block_start_ms(key), scale=fields["scale"], rise=rise
+    )
+    if len(times) != fields["count"]:
+        raise ValueError(f"{len(times)} samples, but the block's count is {fields['count']}")
+    return times, values
 
 
 def _group_samples_by_block(rows: StateRows, item: object, blocks: dict[str, _Block]) -> None:

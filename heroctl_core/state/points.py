@@ -117,22 +117,24 @@ def encode_samples(tail: BlockTail, samples: Iterable[Sample]) -> tuple[bytes, B
     return bytes(out), BlockTail(count, last_ms, step_ms, last_units, scale, rise, value)
 
 
-def decode_samples(
+def decode_columns(
     points: bytes, *, start_ms: int, scale: int, rise: int = NO_RISE
-) -> list[Sample]:
-    """Decode a block of metric samples. The keyword arguments must match its encoding.
+) -> tuple[list[int], list[float]]:
+    """Decode the times and the values of a block. The keyword arguments must match its encoding.
 
     Raises:
         ValueError: The bytes are not output of `encode_samples`.
     """
-    samples: list[Sample] = []
+    times: list[int] = []
+    values: list[float] = []
+    size = len(points)
     offset = 0
     last_ms = start_ms
     step_ms = 0
     last_units = 0
     unit = 10**scale
     try:
-        while offset < len(points):
+        while offset < size:
             token = points[offset]
             if token < 0x80:  # the common case: one byte
                 offset += 1
@@ -154,13 +156,14 @@ def decode_samples(
                 difference = (token >> 3) ^ -(token >> 2 & 1)  # zigzag
                 if rise != NO_RISE:
                     difference += rise
-                    rise = _predict_next_increase(rise, difference) if samples else rise
+                    rise = _predict_next_increase(rise, difference) if times else rise
                 last_units += difference
                 value = last_units / unit
-            samples.append((last_ms, value))
+            times.append(last_ms)
+            values.append(value)
     except (IndexError, struct.error, OverflowError) as error:
         raise ValueError(f"the block ends in the middle of a sample at byte {offset}") from error
-    return samples
+    return times, values
 
 
 def decode_first_sample_time_ms(points: bytes, *, start_ms: int) -> int:

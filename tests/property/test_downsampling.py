@@ -17,7 +17,8 @@ def test_each_step_aggregates_exactly_its_samples(
     steps: dict[int, list[float]] = {}
     for time_ms, value in sorted(found.items()):
         steps.setdefault(time_ms - time_ms % step_ms, []).append(value)
-    output = dict(downsample(sorted(found.items()), step_ms, aggregate))
+    times = sorted(found)
+    output = dict(downsample(times, [*map(found.__getitem__, times)], step_ms, aggregate))
     assert list(output) == list(steps)
     for start_ms, values in steps.items():
         meant = {
@@ -31,4 +32,4 @@ def test_each_step_aggregates_exactly_its_samples(
 
 def test_mean_of_finite_samples_is_finite() -> None:
     """This holds even if their sum overflows a float, because JSON has no infinity."""
-    assert list(downsample([(0, 1.5e308), (1, 1.5e308)], 10, "mean")) == [(0, 1.5e308)]
+    assert list(downsample([0, 1], [1.5e308, 1.5e308], 10, "mean")) == [(0, 1.5e308)]

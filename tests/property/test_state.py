@@ -20,9 +20,9 @@ from heroctl_core.state.points import (
     NO_RISE,
     build_empty_block_tail,
     choose_decimal_scale,
+    decode_columns,
     encode_samples,
 )
-from heroctl_core.state.points import decode_samples as decode_points
 from heroctl_core.state.rows import KINDS as SECTIONS
 from heroctl_core.state.staged_changes import STAGED_CHANGES
 from heroctl_core.state.tables import FINGERPRINT_MASK, STAGED, row_digest
@@ -244,7 +244,8 @@ def test_encoded_samples_round_trip(
     ordered = [(time_ms, value + 0.0) for time_ms, value in sorted(found.items())]
     first, tail = encode_samples(build_empty_block_tail(0, scale, rise), ordered[:cut])
     second, tail = encode_samples(tail, ordered[cut:])
-    assert decode_points(first + second, start_ms=0, scale=scale, rise=rise) == ordered
+    columns = decode_columns(first + second, start_ms=0, scale=scale, rise=rise)
+    assert list(zip(*columns, strict=True)) == ordered
     assert tail.count == len(ordered)
 
 

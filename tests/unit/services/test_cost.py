@@ -5,19 +5,23 @@ from __future__ import annotations
 import os
 from dataclasses import replace
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
 from heroctl_core import limits
 from heroctl_core.base.schedule import Schedule, find_cron_error
 from heroctl_core.errors import CommandRejected, RightsChanged, UsageError
+from heroctl_core.services import metrics
 from heroctl_core.services.access_control.authorization import OPERATOR, Actor, Rule
 from heroctl_core.services.catalogue import Catalogue
 from heroctl_core.services.writes import unwrap_outcome
 from heroctl_core.state.commands import PutTask
 from heroctl_core.state.lock_commands import TakeLock
+from heroctl_core.state.metrics import BLOCK_MS
 from heroctl_core.tasks.records import TaskRecord
 from heroctl_core.tasks.scheduling import TaskHolder, TaskPlan, build_plan, claim_next_run
+from tests.harness.clock import ManualClock
 from tests.harness.watches import actor, wait_for_dispatch
 from tests.harness.work import count_calls
 
@@ -251,3 +255,51 @@ def test_who_evaluates_the_same_grants_once(
     monkeypatch.setattr(Actor, "decide", record_evaluation)
     assert len(catalogue.acl.who("read", "job", "web")) == 5
     assert len(evaluated) == 1
+
+
+def test_who_evaluates_only_the_tokens_with_a_relevant_rule(catalogue: Catalogue) -> None:
+    acl = catalogue.acl
+    acl.put_policy("shared", [Rule("job", f"other-{n}", ("read",)) for n in range(200)])
+    acl.roles.put("staff", ["shared"])
+    costs = []
+    for numbers in (range(1), range(1, 20)):
+        for number in numbers:
+            acl.put_policy(f"p{number}", [Rule("job", f"team{number}-*", ("read",))])
+            acl.put_token(f"t{number}", [f"p{number}"], roles=["staff"])
+        assert list(acl.who("read", "job", "team0-web")) == ["t0"]
+        costs.append(count_calls(partial(acl.who, "read", "job", "team0-web")))
+    assert (costs[1] - costs[0]) / 19 < 200  # A further token does not visit the shared rules.
+    assert len(acl.who("read", "job", "other-7")) == 20
+
+
+def test_only_changed_tokens_are_decoded_for_the_next_list(
+    catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tokens = catalogue.acl.tokens
+    for name in "abcd":
+        tokens.put(name)
+    tokens.list()
+    tokens.delete("a")
+    tokens.replace("b")
+    tokens.put("e")
+    get_row_name = Mock(wraps=tokens._get_row_name)
+    monkeypatch.setattr(tokens, "_get_row_name", get_row_name)
+    assert [token.name for token in tokens.list()] == ["b", "c", "d", "e"]
+    assert get_row_name.call_count == 2
+
+
+def test_query_of_one_series_decodes_no_other_series(
+    catalogue: Catalogue, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now_ms = clock.time_ms()
+    for host in "abcdef":
+        catalogue.metrics.append("cpu", [(now_ms, 1)], labels={"host": host})
+    query = partial(catalogue.metrics.get, "cpu", labels={"host": "a"})
+    query()[0].labels.clear()  # The caller owns the result.
+    catalogue.metrics.append("cpu", [(now_ms - BLOCK_MS, 2)], labels={"host": "a"})
+    unpack = Mock(wraps=metrics.unpack)
+    monkeypatch.setattr(metrics, "unpack", unpack)
+    assert query()[0].samples == ((now_ms - BLOCK_MS, 2), (now_ms, 1))
+    assert unpack.call_count == 2
+    catalogue.metrics.delete("cpu", labels={"host": "a"})
+    assert query() == []

@@ -17,7 +17,7 @@ from heroctl_core.state.envelope import Envelope, encode
 from heroctl_core.state.machine import StateMachine
 from heroctl_core.state.metrics import BLOCK_MS, decode_block_samples
 from heroctl_core.state.outcome import Applied, Outcome, Rejected, Stamp
-from heroctl_core.state.points import build_empty_block_tail, decode_samples, encode_samples
+from heroctl_core.state.points import build_empty_block_tail, decode_columns, encode_samples
 from heroctl_core.state.rows import decode_row
 
 NOW_MS = 1_700_000_000_000 - 1_700_000_000_000 % BLOCK_MS + 1000  # One second into a block.
@@ -287,7 +287,8 @@ def test_sample_encoding_matches_the_documented_bytes() -> None:
         build_empty_block_tail(0, 1), [(0, 0.5), (10, 0.4), (20, 0.4), (25, 0.4), (30, 1 / 3)]
     )
     assert encoded.hex(" ") == "28 05 14 00 01 09 02 3f d5 55 55 55 55 55 55"
-    assert decode_samples(encoded, start_ms=0, scale=1)[-1] == (30, 1 / 3)
+    times, values = decode_columns(encoded, start_ms=0, scale=1)
+    assert (times[-1], values[-1]) == (30, 1 / 3)
     assert (tail.count, tail.last_ms, tail.step_ms, tail.last_units) == (5, 30, 5, 4)
 
 
@@ -295,7 +296,7 @@ def test_steady_increase_is_predicted_and_encodes_smaller() -> None:
     samples = [(i, float(value)) for i, value in enumerate([100, 108, 116, 124, 132, 140, 0, 8])]
     encoded, tail = encode_samples(build_empty_block_tail(0, rise=0), samples)
     assert encoded.hex(" ") == "a0 06 41 02 30 20 18 10 94 09 40"
-    assert decode_samples(encoded, start_ms=0, scale=0, rise=0) == samples
+    assert list(zip(*decode_columns(encoded, start_ms=0, scale=0, rise=0), strict=True)) == samples
     assert (tail.rise, tail.last) == (-1, 8.0)
 
 
@@ -304,4 +305,4 @@ def test_steady_increase_is_predicted_and_encodes_smaller() -> None:
 )
 def test_damaged_points_raise_value_error(points: bytes) -> None:
     with pytest.raises(ValueError, match="the block"):
-        decode_samples(points, start_ms=0, scale=0)
+        decode_columns(points, start_ms=0, scale=0)
