@@ -32,6 +32,7 @@ from heroctl_core.errors import (
     NodeFault,
     NotApplied,
     RightsChanged,
+    TooLarge,
     Unreachable,
     UsageError,
     WatchEnded,
@@ -298,14 +299,14 @@ def _build_delete_command(kind: str) -> click.Command:
         addr: str | None,
         name: str | None,
         expect: int | None,
-        prefix: str | None = None,
+        prefixes: tuple[str, ...] = (),
         *,
         yes: bool,
     ) -> None:
-        if prefix is not None:
+        if prefixes:
             if name is not None or expect is not None:
                 raise UsageError("--prefix cannot be combined with NAME or --expect")
-            _delete_prefix(addr, kind, prefix, yes=yes)
+            _delete_prefix(addr, kind, _select_prefix(prefixes), yes=yes)
             return
         if name is None:
             raise UsageError("NAME is missing", hint=f"to delete several {kind}s, pass --prefix")
@@ -322,8 +323,18 @@ def _build_delete_command(kind: str) -> click.Command:
 
     if has_prefix:
         help_text = "Delete every name with this prefix, all or none. Shows the count and asks."
-        run_delete.params.append(click.Option(["--prefix"], help=help_text))
+        option = click.Option(["--prefix", "prefixes"], multiple=True, help=help_text)
+        run_delete.params.append(option)
     return run_delete
+
+
+def _select_prefix(prefixes: tuple[str, ...]) -> str:
+    """Return the one value of --prefix. Click would silently keep the last of several."""
+    if len(prefixes) > 1:
+        raise UsageError("--prefix is repeated", hint="run one command for each prefix")
+    if prefixes[0] == "--yes":  # This is what remains of `--prefix $UNSET --yes`.
+        raise UsageError("--prefix has no value", hint="check that its variable is set")
+    return prefixes[0]
 
 
 def _delete_prefix(addr: str | None, kind: str, prefix: str, *, yes: bool) -> None:
@@ -331,12 +342,19 @@ def _delete_prefix(addr: str | None, kind: str, prefix: str, *, yes: bool) -> No
     query = {"prefix": prefix}
     with connection.connect(addr) as client:
         service = client.secrets if kind == "secret" else client.settings
-        if not yes:
-            preview = service._preview_deletion(prefix)
-            query["digest"] = preview["digest"]
-            rows = format_count(preview["count"], kind)
-            output.confirm(f"delete {rows} under {prefix}?", yes=not preview["count"])
-        deleted = service._delete_prefix(query)
+        try:
+            if not yes:
+                preview = service._preview_deletion(prefix)
+                query["digest"] = preview["digest"]
+                rows = format_count(preview["count"], kind)
+                output.confirm(f"delete {rows} under {prefix}?", yes=not preview["count"])
+            deleted = service._delete_prefix(query)
+        except TooLarge as error:
+            # The suggested command would otherwise delete from the default cluster.
+            option = connection.format_cluster_option(addr)
+            if option and error.hint:
+                error.hint = error.hint.replace("delete --prefix", f"delete {option} --prefix", 1)
+            raise
     result = {"kind": kind, "prefix": prefix, "revision": deleted.revision, "count": deleted.count}
     text = f"deleted {format_count(deleted.count, kind)} under {prefix}"
     output.print_result(result, text=lambda: output.print_line(text))

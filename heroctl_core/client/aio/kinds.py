@@ -135,7 +135,7 @@ class RemotePrefixDeletable(RemoteVersionedResource[V]):
         """Delete every resource whose name starts with `prefix`, at one revision, or none.
 
         The prefix is plain text, so `app` also matches `apple`. One that matches nothing is not an
-        error. The caller must be allowed to delete each of the rows.
+        error, unless it has a `*`. The caller must be allowed to delete each of the rows.
 
         Args:
             prefix: The start of the names. It must not be empty.

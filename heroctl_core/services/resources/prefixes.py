@@ -8,7 +8,7 @@ from typing import ClassVar, Final, cast
 from ...base.codec import unpack
 from ...base.formatting import shell_quote
 from ...base.kinds import KINDS
-from ...errors import Conflict, TooLarge
+from ...errors import Conflict, Invalid, TooLarge
 from ...state.commands import PrefixDeletion
 from ...state.outcome import Rejected
 from ...state.prefixes import describe_excess, hash_names, select_names
@@ -38,7 +38,7 @@ class PrefixDeletable(Versioned[V]):
         """Delete every resource whose name starts with `prefix`, at one revision, or none.
 
         The prefix is plain text, so `app` also matches `apple`. One that matches nothing is not an
-        error.
+        error, unless it has a `*`.
 
         Args:
             prefix: The start of the names. It must not be empty.
@@ -68,7 +68,13 @@ class PrefixDeletable(Versioned[V]):
             self._reader.view(LOCAL).count(self._table, prefix)  # This sorts the keys.
         outcome = writer.wait_for_outcome(write, writer.defer(write, will_wait=True))
         if not isinstance(outcome, Rejected):
-            return Deleted(outcome.revision, unpack(cast("bytes", outcome.result)))
+            count = unpack(cast("bytes", outcome.result))
+            if not count and "*" in prefix:  # The caller expects a pattern, as in a policy.
+                raise Invalid(
+                    f"no {self._noun} starts with {prefix}, so nothing was deleted",
+                    hint="a prefix is plain text, in which * is not a wildcard",
+                )
+            return Deleted(outcome.revision, count)
         error = build_rejection_error(outcome)
         if isinstance(error, TooLarge):
             names, excess = select_names(self._reader.view(LOCAL).tables[self._table], prefix)
