@@ -166,7 +166,6 @@ _BACKUPS: Final = (
     _page("/overview"),
     _page("/backups", grows=True),
     _page("/backups?plan=1", grows=True),
-    _command("backup verify"),
 )
 _PARTS: Final = {
     "embedded": (sweep_sites.open_embedded, _EMBEDDED),

@@ -22,7 +22,7 @@ from benchmarks.helpers.sized_cluster import wait_until_quiet
 from benchmarks.helpers.sweep_meter import Meter, open_meter, run_command
 from heroctl_cli.console import web
 from heroctl_core import CallStamp, Client, ControlPlane, SnapshotHooks, TypedExtension
-from heroctl_core.base.interpreter import let_threads_alternate
+from heroctl_core.base.interpreter import freeze_gc, let_threads_alternate
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.config.model import Backup, Cluster, Continuous, Limits
 from heroctl_core.crypto import pki
@@ -126,6 +126,7 @@ def open_embedded(folder: Path, multiple: int) -> Iterator[Site]:
     with ControlPlane.open(
         data_dir=folder / "state", key_file=folder / "key", socket=True, extensions=extensions
     ) as cp:
+        freeze_gc()  # Otherwise a full collection would scan pytest, boto3 and the console too.
         _fill(cp, rows, folder)
         for start in range(0, rows, _ROWS_PER_WRITE):
             numbers = range(rows)[start : start + _ROWS_PER_WRITE]
