@@ -87,6 +87,8 @@ A linearizable read
 4. The caller's node waits until it has applied that index
    (`raft/requests/reads.py`, `complete_applied_reads`). The caller then reads the local state.
 
+A leader that is the only member skips steps 2 to 4.
+
 An election
 -----------
 

@@ -57,6 +57,10 @@ class SharedReadBarriers:
         callbacks = self._waiting
         self._waiting = []
         future = self._start_barrier()
+        if future.done():  # A cluster of one member has no quorum to wait for.
+            for callback in callbacks:
+                callback(future.exception())
+            return
         holds_until_s = self._loop.time() + _HOLD_S
         barrier = self._current = _Barrier(callbacks, holds_until_s)
         if self._hold_timer is None:

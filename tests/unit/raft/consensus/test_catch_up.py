@@ -82,3 +82,12 @@ def test_follower_gets_the_entries_if_it_never_loads_the_snapshot(
     assert not has_caught_up(bench)
     bench.run(0.5)
     assert has_caught_up(bench)
+
+
+def test_snapshot_is_sent_as_soon_as_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the follower would wait for the next heartbeat."""
+    bench = miss_writes(monkeypatch, writes=40, rows=2)
+    bench.restart("c")
+    while bench.run_iteration("a").log.dump is None:
+        pass
+    assert ("c", "inst") in [(sent.target, sent.frame[0]) for sent in bench.sent]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from concurrent.futures import Future
 
+import pytest
+
 from heroctl_core.errors import NodeFault, NoLeader, ReadOnly
 from heroctl_core.raft.interface import READ_TIMEOUT_S
 from heroctl_core.raft.requests.reads import Reads
@@ -232,3 +234,36 @@ def test_read_index_from_a_non_leader_is_ignored() -> None:
     assert not read.done()
     bench.run(0.1)
     assert read.result(0) >= 2
+
+
+@pytest.mark.parametrize("change", ["learner", "suspension", "stall", "stop"])
+def test_only_member_reads_without_a_round_until_anything_changes(change: str) -> None:
+    bench = RaftBench()
+    node = bench.start_cluster("a")
+    write = bench.write("a", 1)
+    bench.run(1.0)
+    assert write.done() and node.reads.submit().result(0) == node.core.applied_index
+    if change == "learner":  # It can acknowledge a write that the leader has yet to apply.
+        node.leadership.append_configuration(members("a", "b"))
+        assert not node.reads.submit().done()
+        bench.run(1.0)
+    elif change == "suspension":
+        node.suspend("a test")
+    elif change == "stall":
+        bench.clock.advance(2.0)
+    else:
+        node.stop(lambda: NodeFault("stopped"))
+    read = node.reads.submit()
+    assert not read.done() or read.exception() is not None
+
+
+def test_only_member_applies_its_log_before_it_reads_without_a_round() -> None:
+    bench = RaftBench()
+    bench.start_cluster("a")
+    bench.write("a", 1)
+    bench.run(1.0)
+    bench.stop("a")
+    node = bench.restart("a")
+    while not node.reads.submit().done():
+        bench.run(0.01)
+    assert node.machine.revision == 1
