@@ -19,6 +19,7 @@ from typing import Annotated, Any, Final, NamedTuple, TypeVar, cast
 from .. import limits
 from ..base.codec import unpack
 from ..base.formatting import describe_type
+from ..base.interpreter import yield_gil
 from ..base.kinds import DOCUMENT_KINDS, TRANSACTIONAL_KINDS
 from ..base.redaction import is_plain_word
 from ..base.threads.cancellation import iter_cancellable, raise_if_cancelled
@@ -157,6 +158,7 @@ def _require_choice(
     return word
 
 
+_SECRETS_PER_STEP: Final = 5
 _ACL_KINDS: Final = tuple(name for name, kind in DOCUMENT_KINDS.items() if kind.table == "acl")
 # Tables whose rows can be validated without reading other rows.
 _INDEPENDENT_TABLES: Final = [
@@ -178,12 +180,25 @@ def transact(
     kinds = (*_TRANSACTION_KINDS, "lock")
     limit = limits.TRANSACTION_OPERATIONS
     items = parse_operations(operations, "transaction", "put delete expect call", kinds, limit)
-    parts = [_build_part_with_numbered_errors(node, actor, item) for item in items]
+    parts = [_build_part_with_numbered_errors(node, actor, item) for item in _pace(items)]
     if not any(map(has_call, parts)):
         return build_transaction(parts)
     # A thread's later writes wait behind its calls, so the shared event loop must not submit one.
     written = node.transaction(parts, request_id=request_id, actor=actor)
     return ApiReply(written.to_json(), revision=written.revision)
+
+
+def _pace(items: Iterable[BatchOperation]) -> Iterator[BatchOperation]:
+    """Yield the operations, and let other threads run between secrets.
+
+    Encryption releases the GIL too briefly for another thread to take it, yet often enough to keep
+    restarting the interval after which that thread could demand it.
+    """
+    for item in items:
+        raise_if_cancelled()
+        if item.kind == "secret" and item.number % _SECRETS_PER_STEP == 0:
+            yield_gil()
+        yield item
 
 
 def _build_part_with_numbered_errors(
@@ -311,8 +326,7 @@ def check_operations(
     refused = {}
     # Ingress deletions come first, because another route may replace them in the same transaction.
     items.sort(key=lambda each: (each.action, each.kind) != ("delete", "ingress"))
-    for item in items:
-        raise_if_cancelled()
+    for item in _pace(items):
         try:
             if item.is_row:
                 part = row_operations.build_part(node, actor, item.action, item.kind, item.call)

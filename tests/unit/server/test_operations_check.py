@@ -131,3 +131,14 @@ def test_check_reports_missing_permissions(served: ServedNode) -> None:
 def test_malformed_operation_is_rejected(served: ServedNode, operation: Any, message: str) -> None:
     with pytest.raises(HeroctlError, match=message):
         served.client().request("POST", "/v1/check", body={"operations": [operation]})
+
+
+@pytest.mark.parametrize("path", ["/v1/check", "/v1/transaction"])
+def test_other_threads_run_between_many_secrets(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    pauses: list[None] = []
+    monkeypatch.setattr(operations, "yield_gil", lambda: pauses.append(None))
+    puts = [{"action": "put", "kind": "secret", "name": f"s{n}", "value": "v"} for n in range(20)]
+    served.client().request("POST", path, body={"operations": puts})
+    assert len(pauses) == 20 // operations._SECRETS_PER_STEP
