@@ -22,6 +22,7 @@ import click
 from heroctl_core import Client, ServerSentEvent
 from heroctl_core.base.formatting import format_count, shell_quote
 from heroctl_core.base.kinds import KINDS, TRANSACTIONAL_KINDS
+from heroctl_core.base.recorded_phrases import PREFIX_OPTION
 from heroctl_core.base.variables import encode_value
 from heroctl_core.client.typed_api import TypedApi
 from heroctl_core.errors import (
@@ -353,7 +354,7 @@ def _delete_prefix(addr: str | None, kind: str, prefix: str, *, yes: bool) -> No
             # The suggested command would otherwise delete from the default cluster.
             option = connection.format_cluster_option(addr)
             if option and error.hint:
-                error.hint = error.hint.replace("delete --prefix", f"delete {option} --prefix", 1)
+                error.hint = error.hint.replace(PREFIX_OPTION, f" {option}{PREFIX_OPTION}", 1)
             raise
     result = {"kind": kind, "prefix": prefix, "revision": deleted.revision, "count": deleted.count}
     text = f"deleted {format_count(deleted.count, kind)} under {prefix}"

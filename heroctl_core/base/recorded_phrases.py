@@ -10,6 +10,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from .deferred import LazyPattern
+
 # Backup records keep only the text of an error, so every release must use these words.
 FULL_MESSAGE: Final = "the destination is full"
 FULL_HINT: Final = (
@@ -27,6 +29,7 @@ UNREADABLE_BACKUPS: Final = "the stored backups cannot be read"
 # of any release sends, so it must not change.
 WAS_EMPTY: Final = "the data directory was empty"
 REQUEST_ID_LABEL: Final = ", request id "  # It precedes the id in the error of an unknown outcome.
+PREFIX_OPTION: Final = " --prefix "  # The CLI adds --addr before it in the command of a hint.
 SERIES_LIMIT: Final = " metric series, the limit is "  # A rejection has a number on each side.
 # The records show none of these reasons for missing backups, so they are taken from the status.
 BACKUP_OBSTACLES: Final = (
@@ -36,7 +39,7 @@ BACKUP_OBSTACLES: Final = (
     ", and the leader's appl",  # The backup settings differ between the nodes.
     "hidden: needs read permission on operator",
 )
-OTHER_NODE_STEP: Final = re.compile(r"on (\S+), (then: .*)")  # A next step after a restore.
+OTHER_NODE_STEP: Final = LazyPattern(r"on (\S+), (then: .*)")  # A next step after a restore.
 # A scheduler up to release 0.7.0 says only in a machine's description that a version is ready.
 READY_VERSION: Final = "{} ready"
 UNREACHABLE_MEMBER: Final = "{} is unreachable at {}: "  # The reason follows name and address.
@@ -44,7 +47,7 @@ UNREACHABLE_MEMBER: Final = "{} is unreachable at {}: "  # The reason follows na
 RECOVER_HINT: Final = (
     "to recover a lost cluster from the URL in its kit: heroctl recover URL --key-file KIT"
 )
-ENDS_WITH_BEFORE_OPTION: Final = re.compile(r"(?::|with) --before \d+$")  # A restore's hint.
+ENDS_WITH_BEFORE_OPTION: Final = LazyPattern(r"(?::|with) --before \d+$")  # A restore's hint.
 NO_RECOVERY_POINT: Final = ("unknown", "none")  # The text begins so if there is no figure.
 BACKUPS_OFF: Final = "backups are off; "  # In a recovery point's text, it precedes the remedy.
 UNREADABLE_RECOVERY_POINT: Final = f"unknown: {UNREADABLE_BACKUPS}"

@@ -3,14 +3,14 @@
 A client asks for it with a header, and a node that ignores the header answers in JSON. The body is
 a sequence of msgpack values: the name and the fields of each row, and finally an array with the
 cursor. The spaces that keep a slow response alive are small integers in msgpack.
+
+The codec is imported late, because every command loads this module and few need msgpack.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Any, Final
-
-from ..base.codec import iter_values, pack
 
 FORM_HEADER: Final = "X-Heroctl-Form"
 STORED_FORM: Final = "stored-1"
@@ -19,11 +19,15 @@ STORED_TYPE: Final = "application/vnd.heroctl.rows"
 
 def encode_rows(rows: Iterable[tuple[str, bytes]]) -> bytes:
     """Encode a part of a list. A stored row is already a msgpack map."""
+    from ..base.codec import pack
+
     return b"".join([part for name, row in rows for part in (pack(name), row)])
 
 
 def encode_end(next_name: str | None) -> bytes:
     """Encode the end of a list, with the cursor of the next page."""
+    from ..base.codec import pack
+
     return pack([next_name])
 
 
@@ -33,6 +37,8 @@ def decode_page(body: bytes) -> Any:
     Raises:
         ValueError: The body is incomplete or malformed.
     """
+    from ..base.codec import iter_values
+
     items = []
     name = None
     for value in iter_values(body):

@@ -8,6 +8,7 @@ from typing import ClassVar, Final, cast
 from ...base.codec import unpack
 from ...base.formatting import shell_quote
 from ...base.kinds import KINDS
+from ...base.recorded_phrases import PREFIX_OPTION
 from ...errors import Conflict, Invalid, TooLarge
 from ...state.commands import PrefixDeletion
 from ...state.outcome import Rejected
@@ -109,4 +110,5 @@ class PrefixDeletable(Versioned[V]):
             return hint
         prefixes = (name[: end + 1] for end in range(len(name)))
         longer = next(each for each in prefixes if not excess.startswith(each))
-        return f"{hint}; start with: heroctl {self._noun} delete --prefix {shell_quote(longer)}"
+        command = f"heroctl {self._noun} delete{PREFIX_OPTION}{shell_quote(longer)}"
+        return f"{hint}; start with: {command}"
