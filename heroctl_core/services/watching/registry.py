@@ -406,7 +406,7 @@ class Watches(Service):
             for watch in self._find_matching_watches(event):
                 events_by_watch.setdefault(watch, []).append(event)
         for watch, matching in events_by_watch.items():
-            if watch.make_room(len(matching)):
+            if watch._make_room(len(matching)):
                 watch.push(matching)
             else:
                 self._disconnect_slow_watch(watch)

@@ -220,7 +220,7 @@ class Watch:
         """Whether the watch belongs to the operator, so that no permission filter applies."""
         return self.actor.operator
 
-    def make_room(self, count: int) -> bool:
+    def _make_room(self, count: int) -> bool:
         """Return whether the queue can take the `count` changes of one revision.
 
         A deletion by prefix would fill the queue of even the fastest consumer, so it gets more.

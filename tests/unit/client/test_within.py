@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import io
+import math
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -112,6 +113,8 @@ def freeze(node: ControlPlane) -> Iterator[None]:
         node._runtime.call(block_engine)
         try:
             frozen.wait()
+            # An only member would otherwise serve reads for another second.
+            patch.setattr(node._runtime.node.reads, "local_until_s", -math.inf)
             yield
         finally:
             thawed.set()
