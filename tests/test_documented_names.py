@@ -19,6 +19,8 @@ CHANGELOG = """\
 ### When you upgrade
 
 - `heroctl key rotate` is gone, and so is `cp.jobs.drain`.
+
+#### Commands
 - `job put` has lost
   `--force`.
 - `/v1/jobs` ignores `selector`, and `backup.storage` is gone.

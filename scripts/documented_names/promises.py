@@ -17,7 +17,7 @@ def read_upgrade_steps(changelog: str, release: str) -> list[str]:
     newer, heading, _ = changelog.partition(f"\n## {release} ")
     if not heading:
         raise ValueError(f"the changelog has no section for release {release}")
-    sections = re.findall(r"(?ms)^### When you upgrade$(.*?)(?=^##|\Z)", newer)
+    sections = re.findall(r"(?ms)^### When you upgrade$(.*?)(?=^###? |\Z)", newer)
     return [step for section in sections for step in re.split(r"(?m)^- ", section)]
 
 

@@ -7,9 +7,9 @@ import re
 from tests.harness.paths import ROOT
 
 HEADINGS = [
+    "### When you upgrade",
     "### Could lose data",
     "### Could stop a node",
-    "### When you upgrade",
     "### Security",
     "### Fixed",
     "### Changed",
@@ -23,7 +23,7 @@ def test_every_release_uses_the_usual_headings_in_order() -> None:
     assert releases
     for release in releases:
         title, _, body = release.partition("\n")
-        introduction, *parts = re.split(r"^(#+ .*)$", body, flags=re.MULTILINE)
+        introduction, *parts = re.split(r"^(### .*)$", body, flags=re.MULTILINE)
         headings = parts[::2]
         sections = parts[1::2]
         assert headings == [heading for heading in HEADINGS if heading in headings], title
