@@ -157,23 +157,13 @@ def list_whole_copies(
 
 
 def read_external_copy(copy: str) -> BackupKey:
-    """Read a key like `read_backup_key`, but refuse the local node's own files.
-
-    A file that only an embedded node's arguments name gives a warning, because scripts pass it.
-    """
+    """Read a key like `read_backup_key`, but refuse the local node's own files."""
     key = read_backup_key(copy)
-    machine = this_machine.resolve_local_machine(None)
-    if not is_own_key_file(copy, machine.key_files):
-        return key
-    if not machine.is_embedded or os.environ.get("HEROCTL_KEY_FILE"):
+    if is_own_key_file(copy, this_machine.resolve_local_machine(None).key_files):
         raise UsageError(
             f"{copy} is the node's own key file",
-            hint="give the recovery kit from your vault, or - to paste it",
+            hint="give the key or recovery kit from your vault, or - to paste it",
         )
-    output.warn(
-        f"{copy} is the node's own key file, not a copy: it would be lost with this machine, so "
-        "keep a copy in a vault"
-    )
     return key
 
 
