@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import product
 from typing import NamedTuple
 
 from .spec import JobSpec
@@ -23,6 +24,25 @@ def place_volumes(spec: JobSpec, machines: Iterable[str]) -> set[PlacedVolume]:
 def select_left_volumes(volumes: set[PlacedVolume], spec: JobSpec) -> set[PlacedVolume]:
     """Return the `volumes` that `spec` runs without. A job without replicas is only paused."""
     return volumes - place_volumes(spec, spec.machines) if spec.replicas else set()
+
+
+def describe_swap(volumes: set[PlacedVolume], left: set[PlacedVolume], spec: JobSpec) -> str | None:
+    """Say how `spec` swaps one of the `left` volumes for one that is not among the `volumes`."""
+    new_machines = set(spec.machines) - {each.machine for each in volumes}
+    swaps = [
+        (old, new)
+        for old, new in product(left, place_volumes(spec, spec.machines) - volumes)
+        if old.machine == new.machine
+        or (old.machine not in spec.machines and new.machine in new_machines)
+    ]
+    if not swaps:
+        return None
+    old, new = min(swaps)
+    kind = "volumes" if old.machine == new.machine else "machines"
+    return (
+        f"volume {new.name} on {new.machine} would start without the data of volume {old.name} on "
+        f"{old.machine}, so nothing was changed; list both {kind} until you have copied the data"
+    )
 
 
 def describe_left_volume(volume: PlacedVolume) -> str:

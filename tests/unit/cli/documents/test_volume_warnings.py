@@ -34,11 +34,11 @@ def deploy(fleet: SimulatedFleet, **keys: Any) -> list[str]:
     return settle(fleet)
 
 
-def write(cli: Cli, command: str, **keys: Any) -> str:
+def write(cli: Cli, command: str, *, code: int = 0, **keys: Any) -> str:
     spec = {"run_by": "heroctl", "image": "v2", "volumes": VOLUMES, **keys}
     document = json.dumps({"kind": "job", "name": "db", "spec": spec})
     done = cli(*command.split(), "-f", "-", stdin=document)
-    assert done.code == 0, done.err
+    assert done.code == code, done.err
     return done.err
 
 
@@ -67,11 +67,21 @@ def assert_refused(fleet: SimulatedFleet, advice: str) -> None:
     assert advice in status.message and "heroctl job edit db" in status.message
 
 
+@pytest.mark.parametrize("command", ["apply", "apply --dry-run", "job put"])
+def test_command_refuses_a_swap(cli: Cli, fleet: SimulatedFleet, command: str) -> None:
+    revision = fleet.cp.revision
+    assert "list both machines" in write(cli, command, code=14, machines=["b"])
+    renamed = [{"name": "new", "path": "/data"}]
+    assert "list both volumes" in write(cli, command, code=14, machines=["a"], volumes=renamed)
+    assert fleet.cp.revision == revision
+
+
 @pytest.mark.process
 def test_swap_fails_until_both_machines_were_listed(
     cli: Cli, fleet: SimulatedFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write(cli, "apply", machines=["b"])
+    spec = {"run_by": "heroctl", "image": "v2", "volumes": VOLUMES, "machines": ["b"]}
+    fleet.cp.jobs.put("db", spec)  # A program's put reaches the scheduler.
     assert_refused(fleet, "list both machines")
     waited = cli("job", "wait", "db", "--timeout", 30)
     assert waited.code == 1 and "the rollout of job db failed: volume data on b" in waited.err
@@ -83,7 +93,8 @@ def test_swap_fails_until_both_machines_were_listed(
     write(cli, "apply", machines=["b"])
     assert fleet.settle() == ["stop db v2 on a"]
     assert fleet.read_status("db").state == "stable"
-    write(cli, "apply", machines=["a"])  # The data there is outdated by now.
+    write(cli, "apply", code=14, machines=["a"])  # The data there is outdated by now.
+    deploy(fleet, machines=["a"])
     assert_refused(fleet, "list both machines")
 
 
@@ -126,7 +137,8 @@ def test_move_after_a_pause_and_the_loss_of_the_machine(cli: Cli, fleet: Simulat
     assert settle(fleet) == []
     fleet.disconnect("a")
     fleet.cp.nodes.delete("a")
-    assert find_machines(write(cli, "apply", machines=["b"])) == ["a"]
+    assert "volume data on a" in write(cli, "apply", code=14, machines=["b"])
+    deploy(fleet, machines=["b"])
     assert_refused(fleet, "list both machines")
     deploy(fleet, machines=["a", "b"])
     assert deploy(fleet, machines=["b"]) == ["a"]
@@ -143,11 +155,18 @@ def test_mistyped_machine_has_no_data(cli: Cli, fleet: SimulatedFleet) -> None:
 
 def test_hidden_or_renamed_volume_is_reported(cli: Cli, fleet: SimulatedFleet) -> None:
     inner = [*VOLUMES, {"name": "inner", "path": "/data/inner"}]
-    assert "hides the data" in write(cli, "apply --dry-run", machines=["a"], volumes=inner)
+    assert "hide the data" in write(cli, "apply", code=14, machines=["a"], volumes=inner)
     fleet.put("db", machines=["a"], volumes=(new := [{"name": "new", "path": "/data"}]))
     assert_refused(fleet, "list both volumes")
     assert deploy(fleet, machines=["a"], volumes=[*VOLUMES, {"name": "new", "path": "/new"}]) == []
     assert deploy(fleet, machines=["a"], volumes=new) == ["a"]
+
+
+def test_filled_volume_can_be_mounted_inside_another(cli: Cli, fleet: SimulatedFleet) -> None:
+    for path in ("/inner", "/data/inner"):
+        write(cli, "apply", machines=["a"], volumes=[*VOLUMES, {"name": "inner", "path": path}])
+        fleet.settle()
+    assert fleet.read_status("db").state == "stable"
 
 
 @real_node_only
