@@ -44,7 +44,7 @@ def check_round_trip(value: Value) -> None:
     assert repr(yaml.safe_load(text)) == repr(value)
     [document] = read_documents(text, name="")
     assert repr(document.value) == repr(value)
-    assert not (document.problems or document.warnings or document.number_spellings)
+    assert not (document.problems or document.ambiguities or document.number_spellings)
 
 
 def test_values_parse_back() -> None:
