@@ -98,7 +98,7 @@ spec:
           readinessProbe:  # it fails until this member is a caught-up voter
             httpGet: {path: /readyz, port: http}
           resources:
-            # This suits 20 MB of state. See "What a container needs" in docs/how-to/install.md.
+            # This suits 20 MB of state. See docs/reference/containers.md.
             requests: {cpu: 100m, memory: 640Mi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/app}

@@ -11,7 +11,7 @@ from tests.harness.paths import ROOT
 from tests.harness.polling import wait
 from tests.harness.sites.recovering_site import open_site
 
-PAGE = (ROOT / "docs/how-to/automatic-recovery.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/explanation/automatic-recovery.md").read_text(encoding="utf-8")
 CLEAN_DEPLOY, TOTAL_LOSS = re.findall(r"(?s)```text\n(.*?)```", PAGE)
 # Names, numbers and ages differ from run to run.
 VARIABLE = re.compile(

@@ -20,7 +20,8 @@ from tests.harness.paths import ROOT
 from tests.harness.raw_http import send_raw
 from tests.harness.samples.route_requests import BODIES, EVERYTHING, QUERIES
 
-PAGE = (ROOT / "docs/how-to/access-control.md").read_text("utf-8")
+PAGE = (ROOT / "docs/reference/permissions.md").read_text("utf-8")
+GUIDE = (ROOT / "docs/how-to/access-control.md").read_text("utf-8")
 API_PAGE = (ROOT / "docs/reference/api.md").read_text("utf-8")
 ROWS = re.findall(r"^\| `(GET|PUT|POST|DELETE) (/\S*)` \| (.+?) \|", API_PAGE, re.MULTILINE)
 TABLE = [(method, re.sub(r"\{\w+\}", "NAME", path), needed) for method, path, needed in ROWS]
@@ -115,11 +116,11 @@ def test_documented_acl_examples_give_the_documented_output(
     tmp_path: Path,
 ) -> None:
     monkeypatch.setenv("HEROCTL_DATA_DIR", str(served.socket.parent))
-    for documents in re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL):
+    for documents in re.findall(r"```yaml\n(.*?)```", GUIDE, re.DOTALL):
         (tmp_path / "acl.yaml").write_text(documents)
         assert run(["apply", "-f", str(tmp_path / "acl.yaml"), "--yes"]) == 0
     capfd.readouterr()
-    examples = re.findall(r"^\$ heroctl (acl can .+)\n(.+)$", PAGE, re.MULTILINE)
+    examples = re.findall(r"^\$ heroctl (acl can .+)\n(.+)$", GUIDE, re.MULTILINE)
     assert len(examples) > 5
     for command, answer in examples:
         run(shlex.split(command))
