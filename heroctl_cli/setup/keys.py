@@ -162,7 +162,7 @@ def read_external_copy(copy: str) -> BackupKey:
     if is_own_key_file(copy, this_machine.resolve_local_machine(None).key_files):
         raise UsageError(
             f"{copy} is the node's own key file",
-            hint="give the key or recovery kit from your vault, or - to paste it",
+            hint="give the recovery kit from your vault, or - to paste it",
         )
     return key
 
