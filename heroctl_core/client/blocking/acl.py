@@ -219,9 +219,36 @@ class Acl(RemoteService):
             Unreachable: No node responded.
         """
         question = {"token": token, "action": action, "resource": resource, "name": name}
-        body = self._fetch_body("/v1/acl/can", **question, consistency=consistency)
-        expired = body["why"] == TOKEN_EXPIRED
-        return Decision(**{k: v for k, v in body.items() if k != "why"}, expired=expired)
+        return _parse_decision(self._fetch_body("/v1/acl/can", **question, consistency=consistency))
+
+    def who(
+        self, action: str, resource: str, name: str, *, consistency: Consistency = "linearizable"
+    ) -> dict[str, Decision]:
+        """Find the tokens that may perform an action, among those that the caller may read.
+
+        Args:
+            action: The action, such as "read" or "write".
+            resource: The resource type, such as "job".
+            name: The name of the resource.
+            consistency: "linearizable", or "stale" to read the node's local state.
+
+        Returns:
+            The decision, with the allowing rule, by token name. It includes `anonymous` if callers
+            without a token are allowed.
+
+        Raises:
+            CommandRejected: The request was refused, as Denied, Invalid or NotFound.
+            NotApplied: The cluster has no leader or no quorum.
+            Unreachable: No node responded.
+        """
+        question = {"action": action, "resource": resource, "name": name}
+        body = self._fetch_body("/v1/acl/who", **question, consistency=consistency)
+        return {item["token"]: _parse_decision(item) for item in body["items"]}
+
+
+def _parse_decision(body: Mapping[str, Any]) -> Decision:
+    fields = {key: value for key, value in body.items() if key not in ("token", "why")}
+    return Decision(**fields, expired=body["why"] == TOKEN_EXPIRED)
 
 
 def iterable_to_list(given: object) -> object:
