@@ -37,7 +37,7 @@ PAGE = ROOT / "docs/how-to/backups.md"
 
 
 def read_guide_config() -> dict[str, Any]:
-    """Return the guide's backup block, as the manual shows it."""
+    """Return the backup block that the manual shows."""
     text = re.search(r"```yaml\n(backup:\n  enabled: true.*?)```", PAGE.read_text(), re.DOTALL)
     assert text is not None
     block: dict[str, Any] = yaml.safe_load(text[1])["backup"]

@@ -1,4 +1,4 @@
-"""The guide's restores from the CLI: stopped nodes, running nodes, and every refusal."""
+"""The manual's restores from the CLI: stopped nodes, running nodes, and every refusal."""
 
 from __future__ import annotations
 

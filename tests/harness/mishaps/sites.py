@@ -1,4 +1,4 @@
-"""The guide's servers and the README's program, with MinIO and a webhook, on a simulated clock."""
+"""Scheduled servers and the README's program, with MinIO and a webhook, on a simulated clock."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ class ProtectedSite(AgingSite):
 
 
 class WeeklyServers(ProtectedSite):
-    """Servers with the guide's weekly schedule and three copies, and no continuous backup."""
+    """Servers with a weekly schedule and three copies, and no continuous backup."""
 
     destination = "far"
 

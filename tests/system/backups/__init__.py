@@ -1,1 +1,1 @@
-"""The backup guide, the demos and restore tests, on separate machines with MinIO."""
+"""The documented backup commands, the demos and restore tests, on separate machines with MinIO."""

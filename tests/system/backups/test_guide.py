@@ -1,4 +1,4 @@
-"""The backup guide's commands and blocks, typed as written, on three machines with systemd."""
+"""The documented backup commands and blocks, typed as written, on three machines with systemd."""
 
 from __future__ import annotations
 

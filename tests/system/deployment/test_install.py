@@ -66,7 +66,7 @@ def _check_start_needs_key_and_cluster(machine: Machine) -> None:
 
 
 def _check_save_and_restore(machine: Machine) -> None:
-    """Follow the guide's restore, and check that the service owns the restored files."""
+    """Follow the manual's restore, and check that the service owns the restored files."""
     machine.must("systemctl start heroctl-server")
     machine.must("echo '{kind: job, name: web, spec: {image: \"app:2\"}}' | heroctl job put -f -")
     result = machine.must("heroctl snapshot save /tmp/snap-2026-04-26.tar.gz")
