@@ -27,6 +27,7 @@ from .calls import HookCalls, describe_error
 from .waits import NOT_OPENED, SETTLE_S, Opening, wait_until
 
 _RESTORE_PENDING: Final = "after_restore has not succeeded yet"
+_RESTORE_UNSEEN: Final = "it has no after_restore, so before_save could overwrite the restored rows"
 
 log = logging.getLogger("heroctl.backup")
 
@@ -54,12 +55,17 @@ class ExtensionSaveHooks:
         self.saved_at_close: set[str] = set()
         # A snapshot's call must not write older data after the last call.
         self._locks = {item.name: threading.RLock() for item in self.extensions}
+        self._epochs: dict[str, int] = {}  # As of `open`, or of a snapshot's call of the hook.
         self._replicator = replicator
         self._all_extensions = extensions
         self._calls = calls
         self._opening = opening
         self._is_restore_pending = is_restore_pending
         self._do_writes_need_snapshot = do_writes_need_snapshot
+
+    def note_opened(self) -> None:
+        """Remember the state from which the program can load its data, now that `open` returns."""
+        self._epochs = dict.fromkeys(self._locks, self._replicator.machine.epoch)
 
     def call_before_save(self) -> dict[str, str]:
         """Call each `before_save` that may run, and return why the others were skipped, by name."""
@@ -78,6 +84,9 @@ class ExtensionSaveHooks:
             return _RESTORE_PENDING
         try:
             with self._locks[extension.name]:
+                is_restored = self._epochs[extension.name] != self._replicator.machine.epoch
+                if is_restored and extension.after_restore is _do_nothing:
+                    return _RESTORE_UNSEEN
                 self._calls.run(extension.name, "before_save", extension.before_save)
                 self.saved_at_close.add(extension.name)
         except BaseException as error:  # noqa: BLE001 - `close` raises when it has finished
@@ -107,6 +116,7 @@ class ExtensionSaveHooks:
         try:
             with self._locks[extension.name]:
                 if extension.name not in self.saved_at_close:
+                    self._epochs[extension.name] = self._replicator.machine.epoch
                     self._calls.run(extension.name, "before_save", extension.before_save)
         except BaseException as error:
             if self.is_stopping and not is_process_exit(error):

@@ -409,6 +409,24 @@ def test_closing_node_calls_before_save_once_and_stores_its_rows(script, caplog,
         values.append(None)
 
 
+def test_close_does_not_save_the_data_from_before_a_restore(tmp_path):
+    """Without `after_restore`, a program learns of restored rows only at its next start."""
+    values = ["good"]
+    visits = open_extension(lambda: visits.bind(cp).call(values[-1]))
+    generate_key_file(tmp_path / "key")
+    options = {"data_dir": tmp_path / "state", "key_file": tmp_path / "key", "extensions": [visits]}
+    archive = tmp_path / "good.tar.gz"
+    with pytest.raises(PartialCopy, match="no after_restore"), ControlPlane.open(**options) as cp:
+        cp.snapshot.save(archive)
+        values.append("bad")
+        cp.snapshot.restore(archive, confirm_cluster="heroctl")
+    with ControlPlane.open(**options) as cp:
+        assert visits.bind(cp).get("n") == "good"
+    with ControlPlane.open(**options) as cp:
+        cp.snapshot.restore(archive, confirm_cluster="heroctl")
+        cp.snapshot.save(tmp_path / "later.tar.gz")  # This has already replaced the rows.
+
+
 @pytest.mark.parametrize("hangs", [False, True])
 def test_close_stores_the_other_rows_and_raises_if_before_save_fails(script, monkeypatch, hangs):
     may_return = threading.Event()
