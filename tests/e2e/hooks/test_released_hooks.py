@@ -42,6 +42,7 @@ def test_backup_after_a_restore_does_not_overwrite_the_restored_row():
         after_restore=load,
     ) as cp:
         try:
+            wait(cp.backups.archives)  # Its `before_save` must not overlap with the restore.
             assert cp.snapshot.save("good.tar.gz").warning is None
             data[0] = b"bad"
             cp.snapshot.restore("good.tar.gz", confirm_cluster="heroctl")
