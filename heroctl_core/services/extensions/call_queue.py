@@ -75,7 +75,7 @@ def _get_only_call(command: Command) -> CallExtension:
 
 def _get_redacted_future(queued: QueuedWrite, command: Command, actor: Actor) -> Future[Outcome]:
     is_plain = actor.operator or isinstance(command, CallExtension)
-    return queued.future if is_plain else redact_future(queued.future, actor)
+    return queued.response if is_plain else redact_future(queued.response, actor)
 
 
 class CallQueue:
@@ -131,7 +131,7 @@ class CallQueue:
         if (last := getattr(self._caller, "last", None)) is not None:
             last.successor = queued
         self._caller.last = queued
-        return queued.future
+        return queued.response
 
     def enqueue(
         self, command: Command, actor: Actor, request_id: bytes | str | None
@@ -150,7 +150,7 @@ class CallQueue:
     def defer(self, write: PreparedWrite, *, will_wait: bool) -> Future[Outcome] | None:
         """Queue another write if its thread's last call is pending; otherwise return None."""
         last: QueuedWrite | None = getattr(self._caller, "last", None)
-        if last is None or last.future.done():
+        if last is None or last.response.done():
             return None
         if will_wait:
             self.check_may_wait()
@@ -170,13 +170,25 @@ class CallQueue:
     def _append(
         self, write: PreparedWrite, call: CallExtension | None, *, may_read: bool
     ) -> QueuedWrite:
+        # Only the caller waits for the backup. A round that did would block the calls of the hooks,
+        # and with them the snapshot that the backup needs after a restore.
+        stored = self._writer.stored_writes if write.needs_backup else None
+        if stored:
+            write = write._replace(needs_backup=False)
         queued = QueuedWrite(write, call, may_read, self._clock_s() + WRITE_TIMEOUT_S)
+        if stored and stored.is_required:
+            queued.response = stored.hold(write.scoped_id, lambda: self._push(queued))
+        else:
+            queued.response = self._push(queued)
+        return queued
+
+    def _push(self, queued: QueuedWrite) -> Future[Outcome]:
         queued.future.set_running_or_notify_cancel()
         if len(self._queue) >= limits.PROPOSAL_QUEUE:
             raise Overloaded(f"too many pending calls (the limit is {limits.PROPOSAL_QUEUE})")
         self._queue.append(queued)
         self.start()
-        return queued
+        return queued.future
 
     def start(self) -> None:
         """Wake the thread, and start it if it is not running."""
@@ -301,10 +313,6 @@ class CallQueue:
                 continue
             if calls.writes and (outcome is not None or running_s > _ROUND_S):
                 break
-            if outcome is not None and self._writer.stored_writes is not None:
-                # The first attempt may not be uploaded yet. The log repeats its outcome, which
-                # then waits like any other.
-                return [(queued, queued.write)]
             if outcome is not None:
                 _complete(queued, outcome)
             else:

@@ -40,6 +40,7 @@ class QueuedWrite:
         call: The call that the command is, or that it holds as a transaction.
         may_read: Whether the caller may read the extension's rows, which an exception may quote.
         deadline_s: The monotonic time at which the write is no longer proposed.
+        response: What the caller waits for: `future`, or a copy that also waits for the backup.
         is_proposed: Whether the engine has the write now.
         was_stale: Whether an attempt missed its conditions. A resent copy of it may still commit.
         run: The latest run of `apply`.
@@ -51,6 +52,7 @@ class QueuedWrite:
     may_read: bool
     deadline_s: float
     future: Future[Outcome] = field(default_factory=GuardedFuture)
+    response: Future[Outcome] = field(init=False)
     is_proposed: bool = False
     was_stale: bool = False
     run: CallRun | None = None

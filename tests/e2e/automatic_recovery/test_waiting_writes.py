@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import Client, ControlPlane, TypedExtension
+from heroctl_core import Client, ControlPlane, SnapshotHooks, TypedExtension
 from heroctl_core.backup.continuous import stored_writes
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.local_ports import find_free_ports
@@ -212,6 +212,29 @@ def test_write_of_a_hook_does_not_block_the_snapshot_that_it_needs(
     node.snapshot.restore(archive, confirm_cluster="heroctl")
     service.write(node)
     assert uses_thread or saves
+    assert not service.read_latest("near")[1]
+
+
+def test_waiting_call_does_not_block_the_save_of_a_hook(
+    service: RecoveringService, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a restore, the call waits for a snapshot, which in turn waits for that save."""
+    data = [b"old"]
+    hooks = SnapshotHooks(
+        "shop", serialize=lambda: data[-1], deserialize=data.append, on_disk=False
+    )
+    node = open_node(service, extensions=[ROWS, hooks])
+    monkeypatch.setattr(stored_writes, "WRITE_TIMEOUT_S", DEADLINE_S)
+    rows = ROWS.bind(node)
+    with refuse_uploads("near"):
+        operation = Operation(EXTENSION, "a", 1, is_creation=True, request_id="")
+        call = node.submit(rows.call_command(operation))
+        wait(rows.to_dict)
+        data.append(b"new")
+        node.snapshot.save(tmp_path / "saved.tar.gz")
+        assert not call.done()
+    call.result(DEADLINE_S)
+    service.acknowledged.add("a")
     assert not service.read_latest("near")[1]
 
 
