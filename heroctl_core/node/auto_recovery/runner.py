@@ -346,7 +346,10 @@ class AutomaticRecovery:
                 )
         level = logging.WARNING if final is None else logging.INFO
         writes_wait = do_writes_wait(self._get_config())
-        log.log(level, "%s", describe_recovery(state, report.plan, writes_wait=writes_wait))
+        text = describe_recovery(state, report.plan, writes_wait=writes_wait)
+        if writes_wait and final is None and self._lifecycle._data.has_hooks:
+            text += ". Any writes to the service's own data since its last save are lost"
+        log.log(level, "%s", text)
         return True
 
     def _find_ends(
