@@ -120,6 +120,8 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
 
     On a terminal, the command stays in our process group so that it can read input.
     """
+    from heroctl_core.orchestration.drivers.launcher import signal_descendants
+
     own_process_group = not sys.stdin.isatty()
     forwarded = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     signal_queue = signals.create_signal_queue(signal.SIGCHLD, *forwarded)
@@ -128,12 +130,16 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
     def send_signal_to_child(number: int) -> None:
         (portable.signal_group if own_process_group else os.kill)(child.pid, number)
 
+    def stop_command(number: int) -> None:
+        if own_process_group or not signal_descendants(os.getpid(), number):
+            send_signal_to_child(number)
+
     def wait_and_forward_signal(seconds: float) -> None:
         number = signals.wait_for_signal(signal_queue, seconds)
         if number in forwarded and (own_process_group or number != signal.SIGINT):
             send_signal_to_child(number)
 
-    code = under_lock.supervise_command(child, lock, send_signal_to_child, wait_and_forward_signal)
+    code = under_lock.supervise_command(child, lock, stop_command, wait_and_forward_signal)
     # While this process is suspended, it can neither renew the lock nor stop the command.
     if not lock.is_held:
         raise LockLost(
