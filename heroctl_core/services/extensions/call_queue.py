@@ -177,7 +177,9 @@ class CallQueue:
             write = write._replace(needs_backup=False)
         queued = QueuedWrite(write, call, may_read, self._clock_s() + WRITE_TIMEOUT_S)
         if stored and stored.is_required:
-            queued.response = stored.hold(write.scoped_id, lambda: self._push(queued))
+            queued.response = stored.hold(
+                write.scoped_id, write.request_id, lambda: self._push(queued)
+            )
         else:
             queued.response = self._push(queued)
         return queued

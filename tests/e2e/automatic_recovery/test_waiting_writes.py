@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from heroctl_core import Client, ControlPlane, SnapshotHooks, TypedExtension
+from heroctl_core import Applied, Client, ControlPlane, SnapshotHooks, TypedExtension
 from heroctl_core.backup.continuous import stored_writes
 from heroctl_core.backup.storage.directory import DirectoryStorage
 from heroctl_core.base.local_ports import find_free_ports
@@ -91,6 +91,22 @@ def test_no_attempt_confirms_a_write_during_an_outage(service: RecoveringService
     assert not service.read_latest("near")[1]
     with pytest.raises(Conflict):
         attempts[1]()
+
+
+def test_error_of_a_submit_has_no_request_id_that_applies_it_twice(
+    service: RecoveringService,
+) -> None:
+    """The cluster remembers a token's request under another id than the caller's."""
+    node = open_node(service, extensions=[ROWS])
+    node.acl.policies.put("all", [{"resource": "*", "name": "*", "actions": ["*"]}])
+    actor = node.acl.authenticate(node.acl.tokens.put("app", policies=["all"]).text)
+    call = ROWS.bind(node).call_command(Operation(EXTENSION, "a", 1, True, request_id=""))
+    with refuse_uploads("near", is_impatient=True):
+        commands = (call, node.settings.put_command("a", 1))
+        called, put = (node.submit(each, actor).exception(DEADLINE_S) for each in commands)
+    assert isinstance(called, OutcomeUnknown) and isinstance(put, OutcomeUnknown)
+    assert isinstance(node.submit(call, actor, called.request_id).result(DEADLINE_S), Applied)
+    assert put.request_id is None  # As on a member with peers.
 
 
 def test_repeated_apply_confirms_no_write_during_an_outage(
