@@ -179,7 +179,6 @@ Exit codes: 0 success, 1 other error, 2 usage error, 3 node unreachable,
 
 
 def _print_version(context: click.Context, _: click.Parameter, requested: bool) -> None:
-    """Handle --version by running `heroctl version` and exiting."""
     if requested:
         context.invoke(heroctl.get_command(context, "version"))  # type: ignore[arg-type]
         context.exit()
@@ -261,7 +260,6 @@ def _find_command_name(arguments: list[str]) -> str | None:
 
 
 def _split_leading_options(arguments: list[str]) -> tuple[list[str], list[str]]:
-    """Return the common options before the command name, and the remaining arguments."""
     count = 0
     while count < len(arguments) and arguments[count].partition("=")[0] in _COMMON_OPTIONS:
         count += 1 if "=" in arguments[count] else 2
@@ -329,14 +327,12 @@ def _redact_secret_arguments(message: str, *, takes_secrets: bool) -> str:
 
 
 def _normalize_click_message(message: str) -> str:
-    """Reword a click message in this project's error style."""
     if extra := re.fullmatch(r"Got unexpected extra arguments? \((.*)\)", message, re.DOTALL):
         return extra[1] + _EXTRA_ARGUMENT_SUFFIX
     return message[:1].lower() + message[1:].rstrip(".")
 
 
 def _format_parameter_name(parameter: click.Parameter) -> str:
-    """Return a parameter's name as the user sees it, such as `--output` or `FILE`."""
     if isinstance(parameter, click.Option):
         return max(parameter.opts, key=len)
     return parameter.metavar or (parameter.name or "").upper()

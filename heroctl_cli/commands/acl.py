@@ -50,7 +50,6 @@ def _bootstrap_acl(addr: str | None) -> None:
 
 
 def _complete_action(_: click.Context, __: click.Parameter, prefix: str) -> list[str]:
-    """Return the ACL actions that start with `prefix`, for shell completion."""
     return [action for action in ACTIONS if action.startswith(prefix)]
 
 

@@ -263,7 +263,6 @@ def _connect_to_local_node(context: click.Context, path: Path) -> Client:
 
 
 def _fetch_shared_blocks(client: Client) -> SharedBlocksJson:
-    """Return the settings of the present shared configuration."""
     try:
         return TypedApi(client).get_shared_config()
     except (NotFound, ArchiveError):  # One that the node cannot decrypt is not in effect.
@@ -301,7 +300,6 @@ def _list_environment_rows() -> Iterator[_OriginRow]:
 
 
 def _list_config_value_rows(loaded_config: LoadedConfig) -> Iterator[_OriginRow]:
-    """Yield the key, value and origin of every configuration value."""
     for key, value in flatten_config(loaded_config.config):
         origin = loaded_config.origins.get(key) or loaded_config.origins.get(key.replace("[0]", ""))
         yield key, to_json_value(value), origin or "default"

@@ -127,7 +127,6 @@ def _connect_to_cluster(cluster: LocalCluster) -> Client:
 
 
 def _check_no_node_is_running(cluster: LocalCluster) -> None:
-    """Raise Busy if a node in this directory is already running."""
     for name in cluster.nodes:
         try:
             cluster.status(name)

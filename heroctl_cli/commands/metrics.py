@@ -70,7 +70,6 @@ def _format_number(value: float) -> str:
 
 
 def _add_label_option(function: F) -> F:
-    """Add the -l option, which filters the series of a metric by label."""
     return click.option(
         "-l", "--label", "labels", multiple=True, metavar="KEY=VALUE",
         help="Select only series with this label.", callback=_build_label_query,
@@ -80,7 +79,6 @@ def _add_label_option(function: F) -> F:
 def _build_label_query(
     _: click.Context, __: click.Parameter, labels: tuple[str, ...]
 ) -> dict[str, str]:
-    """Convert the values of -l to API query parameters."""
     query: dict[str, str] = {}
     for label in labels:
         key, equals, value = label.partition("=")
@@ -95,7 +93,6 @@ def _build_label_query(
 
 
 def _add_time_range_options(function: F) -> F:
-    """Add the --since and --until options to a command."""
     for name, text in (("until", "before"), ("since", "from")):
         function = click.option(
             f"--{name}", metavar="TIME", callback=_parse_time_option,

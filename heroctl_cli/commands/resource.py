@@ -171,7 +171,6 @@ def describe_empty_list(kind: str, *, is_filtered: bool) -> str:
 
 
 def _build_selector_query(selector: str) -> dict[str, str]:
-    """Convert a label selector to API query parameters. Raise UsageError if it is invalid."""
     if not selector:
         return {}
     # Imported here so that other commands start faster.

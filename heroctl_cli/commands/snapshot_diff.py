@@ -102,7 +102,6 @@ def diff_snapshots(
 
 
 def _count_changes_by_kind(changes: list[ObjectChange]) -> dict[str, dict[str, int]]:
-    """Count the added, removed and changed objects of each kind that has differences."""
     counts = Counter((change.kind, change.action) for change in changes)
     return {
         kind: {action: counts[kind, action] for action in ("added", "removed", "changed")}

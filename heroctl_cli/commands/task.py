@@ -77,7 +77,6 @@ def _show_task_history(addr: str | None, name: str) -> None:
 
 
 def _format_task_run_due_times(run: TaskRunJson) -> str:
-    """Format a run's due time, or the range of due times that the entry covers."""
     first = run["first_at"]
     last = run["due_at"]
     return last if first == last else f"{first} to {last}"

@@ -144,7 +144,6 @@ def fetch_list_page(
     last = first + len(items) - 1
 
     def build_page_link(position: int, **cursor: str) -> str:
-        """Return the link to the page that starts at `position`."""
         paging = {**cursor, "of": list_id, "from": position} if position > 1 else {}
         return build_query_string(q=search, only=filters and parameters["only"], **paging)
 

@@ -64,7 +64,6 @@ def validate_steps(
 
 
 def _strip_resource_prefix(step: PlanStep, error: HeroctlError) -> str:
-    """Return the error's message without its leading resource kind and name."""
     return strip_location(step.kind, strip_location(f"{step.kind} {step.name}", error.message))
 
 

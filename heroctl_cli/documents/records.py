@@ -93,7 +93,6 @@ def read_managed_resource_list(
 
 
 def _count_required_record_parts(record: SetRecord, rows: Set[RowKey]) -> int:
-    """Return how many secrets are needed to list the resources in `record` and `rows`."""
     all_rows = record.rows.keys() | rows
     if record.count == 1:
         longest = _serialize_resource_revisions(dict.fromkeys(all_rows, _REVISION_MAX))

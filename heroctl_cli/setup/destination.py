@@ -242,7 +242,6 @@ def choose_cluster(storage: Storage, requested: str | None, *, with_deleted: boo
 
 
 def _validate_bucket(storage: Storage) -> None:
-    """Raise an error unless server.yaml would accept this destination."""
     from heroctl_core.config.load import load_tree  # This import loads PyYAML.
 
     if "@" in (storage.endpoint_url or ""):

@@ -230,7 +230,6 @@ def add_peers(config: model.Config, addresses: Iterable[str]) -> model.Config:
 
 
 def _find_peer_addresses(documents: list[Any]) -> list[str]:
-    """Return `raft.peers` of a parsed server.yaml, or nothing if it is not a list."""
     match documents:
         case [{"raft": {"peers": [*addresses]}}]:
             return [str(address) for address in addresses]

@@ -155,6 +155,5 @@ def _add_journal_priority_prefix(record: logging.LogRecord, line: str) -> str:
 
 
 def _is_stderr_journal() -> bool:
-    """Check whether stderr is connected to the systemd journal."""
     status = os.fstat(2)
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"

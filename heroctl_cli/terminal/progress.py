@@ -175,7 +175,6 @@ class ProgressCounter:
 
 
 def _choose_progress_renderer() -> Callable[[ProgressCounter], None] | None:
-    """Return the function that displays progress, or None if it should be hidden."""
     if output.get_settings().progress == "json":
         return _print_json_progress
     return (lambda _: STATUS_LINE.redraw()) if has_status_line() else None

@@ -62,7 +62,6 @@ class TableLayout:
         return [_GAP.join(row).rstrip() for row in zip(*fitted, strict=True)][not is_first :]
 
     def _measure_excess_line_width(self, widths: Sequence[int]) -> int:
-        """Return by how much a line with these column widths exceeds the maximum width."""
         if self._width is None:
             return 0
         return sum(widths) + len(_GAP) * (len(widths) - 1) - self._width

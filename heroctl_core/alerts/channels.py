@@ -271,7 +271,6 @@ RejectedRecipients = dict[str, tuple[int, bytes]]
 
 
 def _describe_rejected_recipients(refused: RejectedRecipients) -> str:
-    """List the rejected recipients with the SMTP server's reason for each."""
     return ", ".join(
         f"{recipient}: {code} {_decode_smtp_reply(reply)}"
         for recipient, (code, reply) in refused.items()

@@ -210,7 +210,6 @@ class Notifier:
             self.sending_ms = math.inf
 
     def _record_attempt(self, result: SendResult, now_ms: int) -> None:
-        """Update the backoff and `delivery` with the result of an attempt."""
         error = result.error
         if wait_s := getattr(error, "retry_after_s", 0):
             self._pause_ms = range(now_ms, now_ms + 1_000 * wait_s)
@@ -267,7 +266,6 @@ def _must_this_node_send_notice(notice: Notice, notified_by: str, evaluation: Ev
 
 
 def _is_notice_presumed_sent_by_peer(notice: Notice, now_ms: int) -> bool:
-    """Check whether the responsible member can be assumed to have sent a notice."""
     return notice.event is not Event.BEGINS or now_ms - notice.since_ms >= HAND_OVER_MS
 
 
@@ -304,7 +302,6 @@ def save_alert_episodes(path: Path, episodes: Episodes) -> None:
 
 
 def _serialize_episode(episode: Episode) -> dict[str, Any]:
-    """Serialize an episode (one alert occurrence) for the delivery state file."""
     fields = ["name", "subject", "severity", "text", "action", "is_local"]
     alert = {field: getattr(episode.alert, field) for field in fields}
     return {
@@ -317,7 +314,6 @@ def _serialize_episode(episode: Episode) -> dict[str, Any]:
 
 
 def _parse_episode(value: dict[str, Any]) -> Episode:
-    """Parse an episode (one alert occurrence) from the delivery state file."""
     fields = value["alert"]
     fields["text"] = redact(str(fields["text"]))  # An old file has errors of tasks unredacted.
     alert = Alert(**{**fields, "severity": Severity(fields["severity"])})

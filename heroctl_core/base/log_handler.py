@@ -163,7 +163,6 @@ class NonBlockingLogHandler(logging.Handler):
             time.sleep(_BATCH_S)
 
     def _report_lost_log_lines(self) -> None:
-        """Log what was dropped or suppressed since the last report."""
         with self._changed:
             dropped = self.dropped_lines
             reports = self._repeats.advance(time.monotonic())

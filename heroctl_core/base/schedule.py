@@ -273,13 +273,11 @@ def jitter_ms(cluster_id: str, scheduled_ms: int, max_s: int) -> int:
 
 
 def _utc_offset_s(time_s: int, zone: ZoneInfo) -> int:
-    """Return the zone's UTC offset in seconds at the given time."""
     offset = datetime.fromtimestamp(time_s, zone).utcoffset()
     return int((offset or timedelta()).total_seconds())
 
 
 def _find_utc_offset_change(before_s: int, after_s: int, zone: ZoneInfo) -> datetime:
-    """Find the instant between `before_s` and `after_s` at which the UTC offset changes."""
     offset = datetime.fromtimestamp(after_s, zone).utcoffset()
     while after_s - before_s > 1:
         middle_s = (before_s + after_s) // 2

@@ -169,7 +169,6 @@ def is_permanent_failure(error: OSError) -> bool:
 
 
 def _has_derived_ca(tls: ClientTls) -> bool:
-    """Check whether the client's CA file comes from a cluster with `tls.auto`."""
     from ..crypto.pem import list_derived_key_ids
 
     try:

@@ -227,7 +227,6 @@ def _find_duplicate_destination(config: Config) -> tuple[str, str] | None:
 
 
 def _find_tls_error(config: Config) -> tuple[str, str] | None:
-    """Report an incomplete or contradictory `tls` block."""
     tls = config.tls
     if tls.auto and (tls.cert_file or tls.key_file):
         return "tls.auto", "it replaces cert_file and key_file; allowed: auto or these files"
@@ -245,7 +244,6 @@ def _find_tls_error(config: Config) -> tuple[str, str] | None:
 
 
 def _find_address_error(config: Config) -> tuple[str, str] | None:
-    """Report an address that is unreachable or needs TLS."""
     if config.has_tls:
         host, _ = split_address(config.raft.advertised)
         reason = f"no peer can reach {host}; allowed: this node's own address"

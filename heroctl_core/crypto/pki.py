@@ -183,7 +183,6 @@ def encode_private_key(key: ec.EllipticCurvePrivateKey) -> bytes:
 def _create_certificate_builder(
     name: str, key: ec.EllipticCurvePublicKey, serial: int, validity: Validity
 ) -> x509.CertificateBuilder:
-    """Set the fields common to CA and node certificates."""
     return (
         x509.CertificateBuilder()
         .subject_name(_build_name(name))
@@ -253,7 +252,6 @@ def _read_private_key(path: Path) -> ec.EllipticCurvePrivateKey:
 
 
 def _read_cluster_name(ca: x509.Certificate, ca_dir: Path) -> str:
-    """Return the name of the cluster for which a CA was created."""
     prefix = certificate_uri("")
     try:
         names = ca.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -211,7 +211,6 @@ def _build_associated_data(name: str, key_id: bytes) -> bytes:
 
 
 def _split_encrypted_value(data: bytes, description: str) -> tuple[bytes, bytes, bytes]:
-    """Split sealed data into its key id, nonce and ciphertext."""
     start = len(_FORMAT) + KEY_ID_BYTES
     if len(data) < start + _NONCE_BYTES + _TAG_BYTES or data[:1] != _FORMAT:
         raise Damaged(f"{description}: the {len(data)} bytes are not in encryption format 1")

@@ -91,7 +91,6 @@ def _extract_titled_schemas(part: Any, schemas: dict[str, Any]) -> Any:
 
 
 def _add_default_schema_title(schema: JsonSchema, name: str) -> JsonSchema:
-    """Give an object schema the title `name` unless it already has one."""
     return {"title": name, **schema} if schema.get("type") == "object" else schema
 
 

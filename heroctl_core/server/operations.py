@@ -59,7 +59,6 @@ _CHECK_KINDS: Final = (*PUT_ROUTES, "metrics")
 
 
 def _build_operation_schema(kind: str, title: str, *actions: str) -> Schema:
-    """Return the type of a batch operation: a document of this kind with an action."""
     body = series.DOCUMENT.json if kind == "metrics" else PUT_ROUTES[kind].body
     key = "series" if kind == "metrics" else "name"
     required = {"action": choice(*actions), "kind": choice(kind), key: NAME}
@@ -204,7 +203,6 @@ def _pace(items: Iterable[BatchOperation]) -> Iterator[BatchOperation]:
 def _build_part_with_numbered_errors(
     node: ApiNode, actor: Actor, item: BatchOperation
 ) -> Command | Expectation:
-    """Build one part of a transaction, prefixing any error with the operation's number."""
     try:
         return _build_transaction_part(node, actor, item)
     except CommandRejected as error:

@@ -302,5 +302,4 @@ def declare_version_routes(kind: str, document: Any) -> list[Route]:
 
 
 def _select_user_fields(document: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a document that the user wrote."""
     return {key: value for key, value in document.items() if key not in _SYSTEM_FIELDS}

@@ -309,7 +309,6 @@ def _is_duration(expires: str | int | None) -> bool:
 def _parse_token_fields(
     node: ApiNode, policies: list[str] | None, roles: list[str] | None, expires: str | int | None
 ) -> tuple[list[str], list[str], int | None]:
-    """Return the policies, roles and expiry time of a token's document."""
     if policies is None and roles is None:
         raise invalid_input("token: policies is missing")
     expires_ms = (

@@ -115,7 +115,6 @@ def delete_metrics(node: ApiNode, actor: Actor, name: str, call: ApiCall) -> Wri
 
 
 def _parse_metrics_document(call: ApiCall) -> tuple[str, Any, list[Sample]]:
-    """Return the series name, labels and samples of a metrics document."""
     body = documents.validate_fields(call, "metrics", DOCUMENT.json["properties"], key="series")
     name = documents.require_field(body, "metrics", "series")
     return name, body.get("labels"), documents.parse_samples(body)

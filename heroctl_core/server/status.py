@@ -204,7 +204,6 @@ class Status:
         return {**unknown.to_json(), "text": UNREADABLE_RECOVERY_POINT}
 
     def _serialize_recovery_status(self) -> OptionalStatusJson:
-        """Return the recovery point and last restore test, as far as they are known."""
         known: OptionalStatusJson = {}
         if (point := self._serialize_recovery_point()) is not None:
             known["recovery_point"] = point

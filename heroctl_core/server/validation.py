@@ -114,7 +114,6 @@ def compile_schema(schema: JsonSchema) -> SchemaValidator | None:
 
 
 def _flatten_schema_alternatives(schema: JsonSchema) -> Iterator[tuple[str, JsonSchema]]:
-    """Yield each type that the schema allows, with the part of the schema that describes it."""
     if "anyOf" in schema:
         for alternative in schema["anyOf"]:
             yield from _flatten_schema_alternatives(alternative)

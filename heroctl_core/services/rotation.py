@@ -255,7 +255,6 @@ class Rotation(Service):
         self._writer.write(CloseKeyring(wrapped, keyring.active, row["revision"]), OPERATOR)
 
     def _read_keyring(self, view: View) -> tuple[Keyring, Fields]:
-        """Return the keyring in `view` and its decoded row."""
         keyring = self._keyring.get_from_view(view)
         row = view.get("keyring", KEYRING_KEY)
         assert keyring is not None and row is not None
@@ -267,7 +266,6 @@ def _decode_secrets(view: View) -> Iterator[tuple[str, Fields]]:
 
 
 def _find_secrets_using_old_keys(view: View, keyring: Keyring) -> Iterator[tuple[str, Fields]]:
-    """Yield the secrets that have a version encrypted with an old data key."""
     for name, fields in _decode_secrets(view):
         if any(read_data_key_id(sealed) != keyring.active for sealed in list_ciphertexts(fields)):
             yield name, fields

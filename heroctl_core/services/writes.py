@@ -522,7 +522,6 @@ def scope_request_id(request_id: bytes, actor: Actor) -> bytes:
 
 
 def _validate_command_fields(command: Command, actor: Actor) -> tuple[int, list[Any]]:
-    """Return the kind and body of a command, or raise CommandRejected if it is malformed."""
     if isinstance(command, Expectation):
         raise CommandRejected(
             "invalid", "a revision precondition is only valid as a part of a transaction"

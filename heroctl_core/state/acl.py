@@ -198,7 +198,6 @@ def _update_acl_reference_counts(
 def _require_existing_acl_names(
     rows: StateRows, context: str, noun: str, names: object
 ) -> list[str]:
-    """Check that the named policies or roles exist, and return the names sorted and unique."""
     if type(names) is not list:
         plural = "policies" if noun == "policy" else "roles"
         raise RuleViolation("invalid", f"{context}: {plural} must be a list")

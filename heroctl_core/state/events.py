@@ -141,7 +141,6 @@ class WatchHistory:
         self._chunks = [*self._chunks[:-1], full, _Chunk(self._current_events, _OPEN_END, 0)]
 
     def _drop_oldest_chunks(self) -> None:
-        """Drop the oldest chunks until the history is within its limits."""
         while len(self._chunks) > 2 and (
             self._count > limits.WATCH_EVENTS or self._full_bytes > limits.WATCH_BYTES
         ):

@@ -134,7 +134,6 @@ def _is_own_write(command: type[Command], name: str, *, exists: bool) -> bool:
 
 
 def _extract_fields(command: type[Command], body: list[Any]) -> dict[str, Any]:
-    """Return the fields of the row that a put writes."""
     if command.kind in _ROUTE_KINDS:
         return dict(body[1])
     fields = zip(command.__match_args__, body, strict=True)

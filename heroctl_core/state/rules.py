@@ -259,12 +259,10 @@ def _put_versioned_value(kind: Kind, rows: StateRows, body: list[Any]) -> None:
 
 
 def _build_delete_handler(table: str, noun: str) -> Rule:
-    """Build the function that applies a command to delete a row that nothing depends on."""
     return lambda rows, body: rows.apply_deletion(table, noun, body)
 
 
 def _build_default_command_handler(command: type[c.Command], kind: Kind) -> Rule:
-    """Build the function that applies a plain put, delete or revert command."""
     if issubclass(command, c.Deletion):
         return _build_delete_handler(kind.table, kind.name)
     if issubclass(command, c.Reversion):

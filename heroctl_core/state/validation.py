@@ -381,7 +381,6 @@ def _check_operation_field_types(operation: Any) -> None:
 
 
 def _build_field_mismatch_error(mismatch: _Mismatch, kind: int, body: Any) -> CommandRejected:
-    """Build an error such as `ingress shop: spec.port must be a whole number, not text`."""
     subject = "expectation"
     if kind != c.EXPECT:
         words = re.findall("[A-Z][a-z]+", KINDS[kind].__name__)

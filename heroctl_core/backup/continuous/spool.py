@@ -124,7 +124,6 @@ class SpoolReader:
 
 
 def _parse_spool_file(path: Path) -> SpooledSegment | None:
-    """Describe a spool file from its name, or return None if it is not a complete segment."""
     first, _, rest = path.name.partition("-")
     last, _, name = rest.partition("-")
     parsed = parse_segment_name(name)

@@ -271,7 +271,6 @@ def _parse_segments(names: Iterable[str]) -> dict[str, SegmentName]:
 
 
 def _filter_segments(expected: ExpectedContents, names: Iterable[str]) -> dict[str, SegmentName]:
-    """Return the change segments of the cluster's timeline, by name."""
     return {
         name: segment
         for name, segment in _parse_segments(names).items()
@@ -280,7 +279,6 @@ def _filter_segments(expected: ExpectedContents, names: Iterable[str]) -> dict[s
 
 
 def _filter_snapshots(expected: ExpectedContents, names: Iterable[str]) -> dict[str, int]:
-    """Return the revisions of the cluster's snapshots, by name."""
     return {
         name: snapshot.revision
         for name in names

@@ -229,7 +229,6 @@ class Replacer:
             raise Interrupted("a repair was stopped, because the cluster or its backups changed")
 
     def _list_sources(self, own: BackupStorage, others: Sequence[ObjectSource]) -> list[_Source]:
-        """Return the other locations, and then the former versions at this destination."""
         return [*((storage, storage.list) for storage in others), (own, own.list_versions)]
 
     @contextmanager

@@ -93,7 +93,6 @@ class S3Storage:
             Upload(self._client, self._config.prefix, name, options, progress).upload_bytes(data)
 
     def _build_put_options(self, metadata: Mapping[str, str]) -> PutOptions:
-        """Return the `put_object` parameters for metadata and server-side encryption."""
         options: PutOptions = {"Metadata": dict(metadata)}
         if self._config.server_side_encryption:
             options["ServerSideEncryption"] = self._config.server_side_encryption
@@ -352,7 +351,6 @@ class S3Storage:
             raise StorageUnavailable(text, hint="check endpoint_url and the proxy") from error
 
     def _build_object_key_parameters(self, name: str) -> dict[str, str]:
-        """Return the request parameters that identify an object or one of its versions."""
         bare, _, version = name.partition(VERSION_SEPARATOR)
         key = {"Key": self._config.prefix + check_object_name(bare)}
         return {**key, "VersionId": version} if version else key

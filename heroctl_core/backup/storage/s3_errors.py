@@ -274,7 +274,6 @@ def _classify_permanent_s3_failure(
 
 
 def _is_storage_full(response: S3ErrorResponse) -> bool:
-    """Check whether a response means that the store is full or over its quota."""
     if response.status == 429 or response.code in _TRANSIENT_CODES:  # This quota limits requests.
         return False
     has_full_code = response.status == 507 or response.code.endswith(_FULL_CODE_SUFFIXES)

@@ -147,7 +147,6 @@ def load_credentials(config: Storage) -> tuple[str | None, str | None]:
 
 
 def _read_credential_file(config: Storage, path: Path) -> str:
-    """Read a credential from a one-line file, or raise StorageDenied."""
     try:
         return HiddenText(read_secret(path))
     except FileFault as error:

@@ -235,7 +235,6 @@ class AtomicFile:
             pass  # The next writer replaces it, and the exception in progress matters more.
 
     def _owns_partial_file(self) -> bool:
-        """Check whether NAME.partial still refers to the file that this object is writing."""
         try:
             partial_status = os.lstat(self.partial)
         except OSError:

@@ -114,6 +114,5 @@ def find_paste_error(text: str) -> str | None:
 
 
 def _find_credentials_dir() -> Path | None:
-    """Return systemd's credentials directory, or None if it is not set."""
     directory = os.environ.get("CREDENTIALS_DIRECTORY")
     return Path(directory) if directory else None

@@ -326,7 +326,6 @@ class ClientTransport:
             raise
 
     def _connect(self, _: ClientRequest, node: NodeAddress, tries: RetryState) -> HttpConnection:
-        """Open a new connection, or raise ConnectFailed if the node is unreachable."""
         context = self._credentials.get_tls_context(node)
         try:
             lookup = self._get_pool(node).lookup

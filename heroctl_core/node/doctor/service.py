@@ -169,7 +169,6 @@ def _check_alert_channels_work(
 
 
 def _load_key_ids(backup: Backup) -> tuple[list[str], list[Finding]]:
-    """Return the ids of the usable key files, and a finding for each unusable one."""
     key_ids = []
     findings = []
     for path in backup.encryption_key_file:

@@ -150,7 +150,6 @@ def open_channel(entry: AlertChannel) -> NotificationChannel:
 
 
 def _make_secret_reader(value: Secret | None, path: Path | None) -> Callable[[], str]:
-    """Return a function that gives the inline secret, or reads it from `path` on each call."""
     if value is not None:
         return lambda: value.value
     return lambda: "" if path is None else _read_channel_secret(path)

@@ -231,7 +231,6 @@ def _build_restore_target(
 def _resolve_node_and_cluster_names(
     local: LocalSettings, data_dir: DataDirectory | None, head: ManifestHeader
 ) -> tuple[str, str]:
-    """Return the node and cluster names from the directory, configuration or archive."""
     if data_dir is not None:
         return data_dir.identity.node_name, data_dir.identity.cluster_name
     return local.node_name or "node-1", local.cluster_name or head.cluster_name

@@ -164,7 +164,6 @@ def _describe_unapplied_log_entries(stored: StoredState) -> str | None:
 
 
 def _check_outside_data_dir(target: Path | str | BinaryIO, data_dir: Path) -> None:
-    """Raise UsageError if the archive would be written among the node's own files."""
     if not isinstance(target, str | Path):
         return
     target_dir = Path(target).resolve().parent

@@ -174,7 +174,6 @@ class DrillHost:
         TEST_HOST.change(self._catalogue.backups, build_test_ownership_record, RESTORE_TEST_ACTOR)
 
     def _check_no_other_test_is_running(self, record: HostingMember | None) -> None:
-        """Raise Busy if `record` shows that another live member is running a restore test."""
         status = self._replicator.status()
         others = {
             member.member_id: member.name

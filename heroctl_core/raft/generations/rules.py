@@ -338,14 +338,12 @@ def _may_be_superseded(situation: RuleInputs) -> bool:
 
 
 def _has_quorum_without_this_node(situation: RuleInputs) -> bool:
-    """Check whether this node's generation has a quorum without it."""
     return any(
         h.has_quorum and not h.suspended for h in _get_recent_hellos(situation, *_SAME_GENERATION)
     )
 
 
 def _find_contested_peer(situation: RuleInputs) -> Hello | None:
-    """Return a node of this cluster that reports a split-brain conflict, or None."""
     if situation.confirmed:
         return None
     return next((h for h in _get_recent_hellos(situation, *_SAME_GENERATION) if h.contested), None)

@@ -133,7 +133,6 @@ def _join_names(names: Iterable[str]) -> str:
 def _describe_fingerprint_differences(
     local: Fingerprints, remote: Fingerprints, other_nodes: str
 ) -> str:
-    """Describe each fingerprint that differs, with both values."""
     local_values = dict(local)
     remote_values = dict(remote)
     differences = []

@@ -164,7 +164,6 @@ class LogState:
         self.last_index = index
 
     def _truncate_entries(self, index: int) -> None:
-        """Delete the entries from `index` onward."""
         if index <= self.first_index:
             raise ValueError(f"cannot truncate at {index}, the anchor is {self.first_index}")
         del self.entries[index - self.first_index :]

@@ -138,7 +138,6 @@ class Reachability:
     def _iter_unreachable_peer_warnings(
         self, node: RaftNode | None, peers: Mapping[str, Hello], now_s: float
     ) -> Iterator[str]:
-        """Yield a warning for each node that should be reachable but is not."""
         if not self._failures:
             return
         names = _get_names_by_address(node, peers)

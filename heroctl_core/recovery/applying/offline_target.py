@@ -375,7 +375,6 @@ class DataDirTarget:
 
 
 def _describe_node_identity(identity: Identity, header: Header | None) -> TargetFacts:
-    """Return the facts that identify a data directory's node and generation."""
     facts = TargetFacts(identity.node_name, identity.member_id, identity.cluster_name)
     if header is None:
         return facts
@@ -384,7 +383,6 @@ def _describe_node_identity(identity: Identity, header: Header | None) -> Target
 
 
 def _get_member_address(plan: RestorePlan, member_id: str) -> str:
-    """Return the address that the current membership lists for `member_id`."""
     spec = plan.present.members.members.get(member_id)
     return "" if spec is None else spec.address
 

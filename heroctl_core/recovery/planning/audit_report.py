@@ -109,7 +109,6 @@ def render_report(report: EvidenceJson, suffix: str) -> str:
 
 
 def _iter_report_lines(report: EvidenceJson) -> Iterator[tuple[str, str]]:
-    """Yield the label and value of each line of a report, except the title."""
     yield "verdict", report["verdict"]
     yield "archive", report["archive"]
     yield "sha256", report["sha256"]

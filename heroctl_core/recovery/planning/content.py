@@ -212,7 +212,6 @@ def _read_rows_and_verify_secrets(
 
 
 def _encode_new_row(view: View, fields: dict[str, bytes]) -> bytes:
-    """Encode `fields` as a state row with new creation and modification metadata."""
     revision = max(view.revision, 1)
     stamp = {
         "created_ms": view.time_ms,
@@ -297,7 +296,6 @@ def is_loss_of_saved_copy(loss: Loss) -> bool:
 
 
 def _is_kind_archived_verbatim(kind: str) -> bool:
-    """Return whether a restore takes the rows of `kind` unchanged from the archive."""
     return kind not in ("keyring", SHARED_CONFIG, *NOT_ARCHIVED) and not kind.startswith(STAGED)
 
 

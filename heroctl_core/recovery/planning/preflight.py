@@ -121,7 +121,6 @@ def is_finishing(archive: ArchiveFacts, target_facts: TargetFacts, options: Rest
 def _refuse_mixing_rehearsal_and_real_cluster(
     target_facts: TargetFacts, options: RestoreOptions
 ) -> RestoreRefusal | None:
-    """Refuse to turn a real cluster into a rehearsal, or to mistake a rehearsal for a real one."""
     if options.rehearsal and not (target_facts.is_empty or target_facts.is_rehearsal):
         return RestoreRefusal(
             "a rehearsal needs an empty data directory, and this one belongs to a real cluster",
@@ -257,7 +256,6 @@ def _refuse_beside_unidentified_peers(
 
 
 def _build_hint_for_running_quorum(options: RestoreOptions, stop: str) -> str:
-    """Return the hint for a restore refused because the cluster still has a quorum."""
     if options.undo:
         return f"no option overrides a running quorum; stop the nodes first: {stop}"
     instead = " instead of --force-bootstrap" if options.force_bootstrap else ""

@@ -382,7 +382,6 @@ class RestoreTestRunner:
 
 
 def _choose_verdict_for_error(error: HeroctlError) -> Verdict:
-    """Return the verdict that an error during the test implies for the backup."""
     if isinstance(error, ObjectMissing):
         return Verdict.FAILED
     is_refused = isinstance(error, StorageDenied | WrongKey | ConfigError)

@@ -195,7 +195,6 @@ class SnapshotSelector:
         return [record for record in records if record is not None]
 
     def _is_snapshot_closer_to_target(self, name: ArchiveName, base: TimelinePoint | None) -> bool:
-        """Return whether a snapshot's name shows it to be closer to the target than `base`."""
         query = self._query
         return (
             name.cluster == self._catalog.cluster
@@ -333,7 +332,6 @@ def build_timeline_conflict_error(
 
 
 def _find_last_snapshot_before(timeline: Timeline, end: TimelinePoint) -> str:
-    """Return the name of the last snapshot in the history that leads to `end`."""
     earlier = [
         point
         for point in timeline.snapshots

@@ -186,7 +186,6 @@ class ArchiveTransfers:
 
     @asynccontextmanager
     async def _create_spool_directory(self, caller: str) -> AsyncIterator[Path]:
-        """Provide a temporary directory in the spool and delete it afterwards."""
         with wrap_os_errors(self._node._spool_dir):
             directory = TemporaryDirectory(prefix="api-", dir=self._node._spool_dir)
         self._spooled_for.append(caller)
@@ -200,7 +199,6 @@ class ArchiveTransfers:
 def _bind_archive_key_from_header(
     exchange: HttpExchange, restore: Callable[..., wire.ApiReply]
 ) -> _RestoreHandler:
-    """Bind the archive's file key to `restore` if the request includes one."""
     text = exchange.request.headers.get(FILE_KEY_HEADER.lower())
     if text is None:
         return restore

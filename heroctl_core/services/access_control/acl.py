@@ -435,7 +435,6 @@ class Acl(Service):
 
 
 def _parse_token(text: str, source: str) -> Credential:
-    """Return the credential in a token's text, or raise Denied if the text is malformed."""
     if not isinstance(text, str):  # Keep the value out of the message.
         raise UsageError(f"the token is of type {type(text).__name__}, not str")
     match = TOKEN_PATTERN.fullmatch(text)
@@ -453,7 +452,6 @@ def _redact_decision(decision: Decision, actor: Actor) -> Decision:
 
 
 def _validate_permission_query(action: object, resource: object, name: object) -> None:
-    """Raise UsageError or CommandRejected if a permission query is malformed."""
     for argument, value in (("action", action), ("resource", resource), ("name", name)):
         check_type(argument, value, str)
     for word, allowed in ((action, ACTIONS), (resource, RESOURCES)):

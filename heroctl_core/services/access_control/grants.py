@@ -230,7 +230,6 @@ def _collect_token_rules(
 
 
 def _collect_policy_rules(policies: Iterable[str], find: FindAclRow) -> list[Rule]:
-    """Return the distinct rules of the named policies."""
     rows = (_require_acl_row(POLICY_PREFIX, name, find) for name in _deduplicate_names(policies))
     return [*dict.fromkeys(rule for row in rows for rule in parse_stored_rules(row["rules"]))]
 

@@ -112,7 +112,6 @@ class Policies(AclResource[Policy], kind="policy"):
         return self._write(_build_put_policy(name, rules, expect), actor, request_id)
 
     def _build_value(self, name: str, fields: Fields) -> Policy:
-        """Build the policy called `name` from the decoded `fields` of its row."""
         return build_row_value(
             Policy, {**fields, "name": name, "rules": parse_stored_rules(fields["rules"])}
         )
@@ -169,7 +168,6 @@ class Roles(AclResource[Role], kind="role"):
         return self._write(self.put_command(name, policies, expect=expect), actor, request_id)
 
     def _build_value(self, name: str, fields: Fields) -> Role:
-        """Build the role called `name` from the decoded `fields` of its row."""
         return build_row_value(
             Role, {**fields, "name": name, "policies": tuple(fields["policies"])}
         )

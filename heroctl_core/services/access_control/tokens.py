@@ -349,21 +349,17 @@ class Tokens(AclResource[Token], kind="token"):
         return derive_accessor(name)
 
     def _get_row_name(self, key: str, row: bytes) -> str:
-        """Return the token's name from its stored `row`; `key` holds only the token's id."""
         return str(unpack(row)["name"])
 
     def _build_value(self, name: str, fields: Fields) -> Token:
-        """Build the token called `name` from the decoded `fields` of its row."""
         grants = {kind: tuple(fields.get(kind, ())) for kind in ("policies", "roles")}
         return build_row_value(Token, {**fields, **grants, "accessor": derive_accessor(name)})
 
     def _generate_secret(self, accessor: str) -> tuple[bytes, str]:
-        """Generate a secret, and return its hash for storage and the token's text."""
         secret = self._entropy(SECRET_BYTES)
         return sha256(secret).digest(), HiddenText(format_token(accessor, secret))
 
     def _has_secret_hash(self, name: str, secret_hash: bytes) -> bool:
-        """Return whether the stored token has this secret hash."""
         fields = self._reader.find("acl", TOKEN_PREFIX + derive_accessor(name), LOCAL)
         return fields is not None and fields["secret_hash"] == secret_hash
 

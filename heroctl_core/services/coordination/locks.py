@@ -124,7 +124,6 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
         return HoldLock(name, os.urandom(LEASE_BYTES), holder, convert_ttl_to_ms(name, ttl_s), note)
 
     def _find_hold(self, name: str, holder: str, actor: Actor) -> HeldLock | None:
-        """Return the lock if `holder` has it."""
         self._authorize_hold(name, holder, actor)
         row = self._read_hold(name, holder, "linearizable")
         return None if row is None else self._build_value(name, row)
@@ -211,7 +210,6 @@ class Locks(ReadOnlyResource[HeldLock], kind="lock"):
         return BreakLock(name, now, expect)
 
     def _build_value(self, name: str, fields: Fields) -> HeldLock:
-        """Build the lock called `name` from the decoded `fields` of its row."""
         ttl_s = fields["ttl_ms"] / 1000
         is_broken = "broken_ms" in fields
         return build_row_value(

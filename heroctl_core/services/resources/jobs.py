@@ -208,6 +208,5 @@ class Jobs(Versioned[Job], kind="job"):
         return {job.name: derive_status(job, restored_revision) for job in jobs}
 
     def _build_value(self, name: str, fields: Fields) -> Job:
-        """Build the job called `name` from the decoded `fields` of its row."""
         fields["name"] = name
         return build_stored_value(Job, fields)

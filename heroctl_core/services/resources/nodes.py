@@ -160,7 +160,6 @@ class Nodes(Resource[Node], kind="node"):
         return self._write(self.status_command(name, status), actor, request_id)
 
     def _build_value(self, name: str, fields: Fields) -> Node:
-        """Build the machine called `name` from the decoded `fields` of its row."""
         if "status" in fields:
             decode_stored_field(fields, "status", is_map=True)
         return super()._build_value(name, fields)

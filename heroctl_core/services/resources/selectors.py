@@ -117,7 +117,6 @@ def _parse_equality_or_existence_term(term_text: str) -> SelectorTerm:
 
 
 def _check_label_characters(selector_term: str, text: str) -> None:
-    """Raise UsageError if a selector's key or value has characters that no label can have."""
     problem = find_character_error(text)
     if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"":
         problem = "has quotes in it: remove them"

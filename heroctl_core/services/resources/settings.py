@@ -104,5 +104,4 @@ class Settings(PrefixDeletable[Setting], kind="setting"):
         return self._write(self.put_command(name, value, expect=expect), actor, request_id)
 
     def _build_value(self, name: str, fields: Fields) -> Setting:
-        """Build the setting called `name` from the decoded `fields` of its row."""
         return build_stored_value(Setting, {**fields, "name": name})

@@ -373,7 +373,6 @@ class Watches(Service):
         return True
 
     def _dispatch_new_events(self) -> None:
-        """Deliver every new event to the watches that match it."""
         machine = self._replicator.machine
         if machine.history is not self._history:
             self._reset_after_state_replaced(machine.history, machine.epoch)
@@ -395,7 +394,6 @@ class Watches(Service):
         self.position = history.floor
 
     def _dispatch_events_of_revision(self, events: list[Event]) -> None:
-        """Deliver the events of one revision to the watches that match them."""
         if any(event[1] == "acl" and self._affects_watcher_permissions(event) for event in events):
             changed = RightsChanged(
                 "the watch ended: its token, or a policy or role of that token, was changed"
@@ -416,7 +414,6 @@ class Watches(Service):
         return (kind, name) in self._dependents or (kind, None) in self._dependents
 
     def _build_permissions_changed_predicate(self, events: list[Event]) -> Callable[[Watch], bool]:
-        """Return a predicate for the watches whose permissions these events may change."""
         written = [self.collections.identify_row(event) for event in events if event[1] == "acl"]
         return lambda watch: any(watch.actor.depends_on(kind, name) for kind, name in written)
 
