@@ -163,7 +163,6 @@ def _print_resource_pages(
 
 
 def describe_empty_list(kind: str, *, is_filtered: bool) -> str:
-    """Return the message to print when a list of `kind` is empty."""
     if is_filtered:
         return f"no matching {reading.PLURALS[kind]}"
     group_path = click.get_current_context().command_path.removesuffix(" list")
@@ -402,7 +401,6 @@ def _build_edit_command(kind: str) -> click.Command:
 
 
 def build_version_option(help_text: str, *, name: str = "--version") -> click.Option:
-    """Build an option that selects a version by its number."""
     return click.Option([name, "version"], type=click.IntRange(min=1), metavar="N", help=help_text)
 
 

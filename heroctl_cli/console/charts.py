@@ -85,7 +85,6 @@ def build_line_chart(
 
 
 def drop_empty_charts(lines: Sequence[LineChart | None]) -> tuple[LineChart, ...]:
-    """Return the charts that have data, dropping each None."""
     return tuple(chart for chart in lines if chart is not None)
 
 

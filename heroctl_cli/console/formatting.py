@@ -90,7 +90,6 @@ def split_long_words(text: str) -> list[str]:
 
 
 def build_detail_url(page: str, name: str) -> str:
-    """Return the URL path of the detail page for the resource called `name`."""
     return f"/{page}/{quote(name, safe='')}"
 
 

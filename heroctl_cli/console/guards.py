@@ -84,7 +84,6 @@ class ConsoleSession:
         return hmac.digest(self._csrf_key, path.encode(), "sha256").hex()
 
     def is_valid_csrf_token(self, path: str, token: str) -> bool:
-        """Check whether `token` is the CSRF token of the page at `path`."""
         return _equals_in_constant_time(token, self.compute_csrf_token(path))
 
 

@@ -107,7 +107,6 @@ class DocumentPage(Generic[D]):
 
 
 def build_labels_cell(item: JobJson | NodeJson) -> Cell:
-    """Return a cell that shows the labels of a document."""
     return Cell(", ".join(f"{key}={value}" for key, value in item["labels"].items()))
 
 

@@ -92,7 +92,6 @@ def round_recovery_time_s(test: RestoreTestJson) -> int | None:
 
 
 def find_last_recovery_time_s(tests: Sequence[RestoreTestJson]) -> int | None:
-    """Return the recovery time of the latest test that passed, or None if none has."""
     return next(
         (round_recovery_time_s(test) for test in tests if test["verdict"] == "passed"), None
     )

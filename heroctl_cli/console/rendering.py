@@ -80,5 +80,4 @@ _ENVIRONMENT = _create_environment()
 
 
 def render(template: str, values: Mapping[str, Any]) -> str:
-    """Render a template with the given values."""
     return _ENVIRONMENT.get_template(template).render(values)

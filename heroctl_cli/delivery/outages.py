@@ -46,7 +46,6 @@ class FirstReader:
         return self._values
 
     def find_cluster_id(self) -> str | None:
-        """Return the id of the cluster, or None if it cannot be read."""
         try:
             with self.open_client() as client:
                 return fetch_cluster_id(client)

@@ -59,7 +59,6 @@ class PlanStep:
         return str(self.document or f"{self.kind} {self.name}")
 
     def to_json(self) -> dict[str, Any]:
-        """Serialize the step for JSON or YAML output."""
         summary = {"action": self.action, "kind": self.kind, "name": self.name}
         fields = {path: list(pair) for path, pair in self.fields.items()}
         return {**summary, "fields": fields, "why": self.reason or None}

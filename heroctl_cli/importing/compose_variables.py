@@ -79,7 +79,6 @@ class ComposeVariables:
         return f"{name} {'refers to a variable that ' * is_incomplete}is not set"
 
     def get(self, name: str) -> str | None:
-        """Return the value of a variable, or None if it is not set."""
         if name in self._values:
             self.used.add(name)
         return self._values.get(name)

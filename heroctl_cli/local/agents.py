@@ -40,7 +40,6 @@ class LocalAgent:
 
     @property
     def data_dir(self) -> Path:
-        """The agent's data directory."""
         return self.directory / "data"
 
     @property

@@ -60,7 +60,6 @@ class LocalNode:
         return self.directory / "server.yaml"
 
     def read_config(self) -> dict[str, Any]:
-        """Parse and return the node's server.yaml."""
         (document,) = read_documents(read_text_file(self.config_file), name=str(self.config_file))
         assert isinstance(document.value, dict)
         return document.value
@@ -285,7 +284,6 @@ class LocalCluster:
         raise NodeFault(f"timed out after {timeout_s} s waiting until {description}: {last_error}")
 
     def status(self, name: str) -> StatusJson:
-        """Return the response of the node `name` to GET /v1/status."""
         with self.nodes[name].client() as client:
             return TypedApi(client).get_status()
 
@@ -302,7 +300,6 @@ class LocalCluster:
         return self.token_file
 
     def read_log_tail(self, name: str) -> str:
-        """Return the last lines of a node's log."""
         try:
             lines = self.nodes[name].log_file.read_text(errors="replace").splitlines()
         except FileNotFoundError:
@@ -310,7 +307,6 @@ class LocalCluster:
         return "\n".join(lines[-_LOG_LINES:])
 
     def close(self) -> None:
-        """Stop all running nodes."""
         self.stop()
 
     def __enter__(self) -> Self:

@@ -64,7 +64,6 @@ def load_existing_config(node: NodeOptions) -> Config | None:
 
 
 def load_installed_keys(config: Config) -> list[BackupKey]:
-    """Return all keys that the node's configuration names."""
     paths = (config.secrets.key_file, *config.backup.encryption_key_file)
     return expand_keys(load_key_file(path) for path in paths if path is not None)
 

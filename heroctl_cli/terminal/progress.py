@@ -107,13 +107,11 @@ class CountingStream:
         self._progress = progress
 
     def read(self, size: int = -1) -> bytes:
-        """Read up to `size` bytes and count them as progress."""
         data: bytes = self._stream.read(size)
         self._progress(len(data))
         return data
 
     def write(self, data: bytes) -> object:
-        """Write `data` and count it as progress."""
         self._progress(len(data))
         return self._stream.write(data)
 
@@ -152,7 +150,6 @@ class ProgressCounter:
         self.total = total
 
     def wrap_stream(self, stream: Any) -> CountingStream:
-        """Wrap `stream` so that its reads and writes count as progress."""
         return CountingStream(stream, self)
 
     @property

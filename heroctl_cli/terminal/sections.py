@@ -55,7 +55,6 @@ class SectionedGroup(click.Group):
         self._sections = sections
 
     def arrange_commands(self, ctx: click.Context) -> dict[str, list[str]]:
-        """Return the command names by heading."""
         return arrange(self._sections, self.list_commands(ctx), "Other commands")
 
     def summarize_command(self, name: str, width: int) -> str:
@@ -63,7 +62,6 @@ class SectionedGroup(click.Group):
         return self.commands[name].get_short_help_str(width)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the command list for --help."""
         names = self.list_commands(ctx)
         width = formatter.width - 6 - max(map(len, names))
         rows = {name: (name, self.summarize_command(name, width)) for name in names}
@@ -74,7 +72,6 @@ class RestoreCommand(click.Command):
     """A command that restores from the backups. Its --help lists the options by task."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the option list for --help."""
         rows = {
             max(parameter.opts, key=len): record
             for parameter in self.get_params(ctx)

@@ -38,7 +38,6 @@ class StatusLine:
 
     @property
     def is_active(self) -> bool:
-        """Whether any step is in progress."""
         return bool(self._steps)
 
     @contextmanager

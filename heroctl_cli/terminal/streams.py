@@ -79,7 +79,6 @@ def check_token_was_written() -> None:
 
 
 def stdout_has_reader() -> bool:
-    """Check whether stdout still has a reader."""
     return _STDOUT not in _broken_descriptors and not portable.has_lost_reader(_STDOUT)
 
 

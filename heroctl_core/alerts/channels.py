@@ -112,7 +112,6 @@ class Chat(Webhook):
     body: Callable[[AlertMessage], Mapping[str, Any]] = build_slack_body
 
     def is_too_long(self, message: AlertMessage) -> bool:
-        """Return whether the text of `message` would be truncated."""
         return len(_encode_slack_text(message)) > CHAT_BYTES_MAX
 
 

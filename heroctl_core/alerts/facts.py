@@ -32,7 +32,6 @@ class RestoreTestFacts:
 
     @property
     def last_ended(self) -> RestoreTest | None:
-        """The newest test that has ended, or None if none has."""
         return self.ended[0] if self.ended else None
 
 

@@ -220,7 +220,6 @@ def _serialize_notice(notice: Notice) -> dict[str, Any]:
 
 
 def serialize_alert(alert: Alert) -> AlertJson:
-    """Serialize an alert for a webhook payload."""
     return {
         "name": alert.name,
         "subject": alert.subject,

@@ -197,7 +197,6 @@ def find_evaluation_failures(facts: AlertFacts) -> ProblemsBySubject:
 
 
 def find_failing_channels(facts: AlertFacts) -> ProblemsBySubject:
-    """Report notification channels that keep failing."""
     return {
         name: AlertProblem(f"channel {name} cannot deliver alerts from {facts.node}", cause)
         for name, cause in facts.failing.items()

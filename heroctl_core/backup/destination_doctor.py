@@ -98,12 +98,10 @@ class Finding:
 
 
 def ok_finding(subject: str, text: str) -> Finding:
-    """Return a finding for a check that passed."""
     return Finding(Level.OK, subject, text)
 
 
 def finding_from_error(subject: str, error: HeroctlError, level: Level = Level.FAIL) -> Finding:
-    """Return a finding with the message and hint of an error."""
     return Finding(
         level, subject, error._describe_at(subject), error.hint or "", _fault=error._fault
     )

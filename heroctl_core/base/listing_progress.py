@@ -13,7 +13,6 @@ _RESPONSES: Final = Counter[str]()  # A lost update is harmless, because only a 
 
 
 def record_response(destination: str) -> None:
-    """Count a successful request to a destination."""
     _RESPONSES[destination] += 1
 
 

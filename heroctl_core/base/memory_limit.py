@@ -35,7 +35,6 @@ class MemoryLimit(NamedTuple):
 
     @property
     def exact_bytes(self) -> int | None:
-        """The limit, or None if it is unknown."""
         return self.at_most_bytes if self.is_exact else None
 
 

@@ -339,7 +339,6 @@ def around_fork(before: Callable[[], object], after: Callable[[], object]) -> No
 
 
 def count_open_files() -> int:
-    """Count the open file descriptors of this process."""
     return sum(1 for _ in Path("/proc/self/fd" if IS_LINUX else "/dev/fd").iterdir())
 
 
@@ -540,7 +539,6 @@ class _SelectorPoller:
 
 
 def create_poller() -> Poller:
-    """Create an empty Poller."""
     if sys.platform == "linux" and hasattr(select, "epoll"):  # gevent removes epoll.
         return select.epoll()
     return _SelectorPoller()

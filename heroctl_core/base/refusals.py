@@ -21,7 +21,6 @@ class RefusalCounter:
         self._last_s = -math.inf
 
     def record(self, route: str) -> None:
-        """Count a refused request to `route`."""
         with self._lock:
             self._by_route[route] += 1
             self._recent_count = self.count_recent() + 1

@@ -10,7 +10,6 @@ TOKEN_PATTERN: Final = re.compile(r"\bheroctl_([a-z0-9]{1,64})_([A-Za-z0-9_-]{43
 
 
 def find_tokens(text: str) -> set[str]:
-    """Return the tokens that `text` contains."""
     return {match[0] for match in TOKEN_PATTERN.finditer(text)}
 
 

@@ -55,7 +55,6 @@ class Batch(Generic[W]):
         self.is_full = False
 
     def try_add(self, write: W) -> bool:
-        """Add a write if it fits, and return whether it did."""
         if self.is_full or abs(write.tries.until_s - self._until_s) > self._tolerance_s:
             return False
         self._size_bytes += _estimate_size_bytes(write.call)

@@ -131,12 +131,10 @@ class NodeAddress:
 
     @property
     def is_local(self) -> bool:
-        """Whether the address is a unix socket."""
         return self.text.startswith(_UNIX_SCHEME)
 
     @property
     def has_tls(self) -> bool:
-        """Whether the address uses HTTPS."""
         return self.text.startswith(_TLS_SCHEME)
 
     @property
@@ -150,12 +148,10 @@ class NodeAddress:
 
     @property
     def socket_path(self) -> str:
-        """The path of the unix socket."""
         return self.text.removeprefix(_UNIX_SCHEME)
 
     @property
     def host_and_port(self) -> tuple[str, int]:
-        """The host and the port of a network address."""
         return split_address(self.address)
 
 

@@ -48,7 +48,6 @@ class ClusterContext:
 
     @property
     def tls(self) -> ClientTls:
-        """The context's files for TLS connections."""
         return ClientTls(self.ca_file, self.cert_file, self.key_file)
 
 

@@ -165,12 +165,10 @@ def _find_time_fields(names: tuple[str, ...]) -> tuple[tuple[str, str], ...]:
 
 
 def parse_run_document(document: Document) -> TaskRun:
-    """Convert an API document to a task run."""
     return parse_task_run(_convert_time_fields_to_ms(document))
 
 
 def parse_change(event: Document) -> Change:
-    """Convert the body of a watch event to a Change."""
     kind = event["kind"]
     header = (event["cursor"], event["revision"], event["action"])
     value = parse_value(_KINDS.get(kind, ExtensionRow), event["value"])

@@ -68,7 +68,6 @@ class IdleTasks:
                     self._thread = None  # The next poll tries again.
 
     def close(self) -> None:
-        """Stop watching the tasks for changes."""
         self._closed.set()
         if (watch := self._watch) is not None:
             watch.close()

@@ -36,7 +36,6 @@ class ResponseParser:
         self.reset()
 
     def reset(self) -> None:
-        """Reset the parser for the next response."""
         self._headers = {}
         self.head: ResponseHead | None = None  # None until all headers have arrived.
         self.is_complete = False

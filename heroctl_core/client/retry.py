@@ -171,7 +171,6 @@ class RetryState:
         self._nodes.prefer(node)
 
     def next_node(self, now_s: float) -> NodeAddress:
-        """Return the node for the next attempt."""
         if self._node is None or not self._call.is_bound:
             self._node = self._nodes.choose(now_s, self._candidate_nodes)
         return self._node
@@ -219,7 +218,6 @@ class RetryState:
         return min(self.remaining_s(now_s), self._redial_timeout_s if is_reused else math.inf)
 
     def record_list_progress(self, now_s: float, *, is_start: bool) -> None:
-        """Record that a part of a list has arrived."""
         self._started_lists += is_start
         if self._renewal_s and self._started_lists <= _RENEWING_ATTEMPTS:
             self.until_s = now_s + self._renewal_s

@@ -9,13 +9,11 @@ from ..base.addresses import check_loopback, is_host, parse_api_url, split_addre
 
 
 def check_address(text: str) -> str:
-    """Return `text` if it is a HOST:PORT."""
     split_address(text)
     return text
 
 
 def check_host(text: str) -> str:
-    """Return `text` if it is a host name or an IP address."""
     if not is_host(text):
         raise ValueError(f"{text!r} is neither a host name nor an IP address")
     return text
@@ -46,7 +44,6 @@ def validate_cron_expression(line: str) -> str:
 
 
 def check_time_zone(name: str) -> str:
-    """Return `name` if it is an IANA time zone."""
     from ..base.schedule import find_timezone_error
 
     if problem := find_timezone_error(name):

@@ -105,7 +105,6 @@ def list_option_fields(block: Any) -> list[Field[Any]]:
 
 
 def get_key_name(declared: Field[Any]) -> str:
-    """Return the name that a field has in server.yaml."""
     return str(declared.metadata["option"].name or declared.name)
 
 

@@ -23,7 +23,6 @@ class ContentTag:
         self._tag = b""
 
     def update(self, chunk: bytes | memoryview) -> None:
-        """Append `chunk` to the stream."""
         self._mac.authenticate_additional_data(chunk)
 
     def finish(self) -> None:

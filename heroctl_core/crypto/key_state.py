@@ -117,5 +117,4 @@ class KeyState:
 
 
 def parse_key_state(value: Mapping[str, Any]) -> KeyState:
-    """Parse the cluster's record or a node's copy of it."""
     return build_dataclass(KeyState, {**value, "retired": tuple(value["retired"])})

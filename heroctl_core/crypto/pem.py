@@ -36,7 +36,6 @@ def find_derived_key_id(name: Any) -> str | None:
 
 
 def list_derived_key_ids(context: SSLContext) -> list[str]:
-    """Return the ids of the keys whose derived CAs `context` trusts."""
     return list(filter(None, (find_derived_key_id(ca["subject"]) for ca in context.get_ca_certs())))
 
 

@@ -35,7 +35,6 @@ class ApiListeners:
 
     @property
     def has_socket(self) -> bool:
-        """Whether the Unix socket is being served."""
         return "socket" in self._servers
 
     def listen(self, config: Config, *, on_socket: bool, on_network: bool) -> None:
@@ -85,7 +84,6 @@ class ApiListeners:
         )
 
     def apply_limits(self, limit: Limits) -> None:
-        """Apply new limits to subsequent requests."""
         for server in list(self._servers.values()):
             server.set_limits(limit)
 

@@ -85,7 +85,6 @@ def collect_restore_test_metrics(
 
 
 def collect_task_metrics(tasks: Iterable[Task]) -> Mapping[str, Samples]:
-    """Return the metrics of scheduled tasks by name."""
     return {
         "heroctl_task_last_success_timestamp_seconds": {
             (task.name,): task.done_ms / 1000 for task in tasks

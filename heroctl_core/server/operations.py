@@ -107,7 +107,6 @@ class BatchOperation(NamedTuple):
 
     @property
     def is_row(self) -> bool:
-        """Whether the kind is that of an extension's rows."""
         return is_application_table(self.kind)
 
     def check_field_types(self) -> None:

@@ -41,12 +41,10 @@ BEFORE: Final = Query("return the last items before this name instead of the fir
 
 
 def build_collection_path(kind: str) -> str:
-    """Return the path that lists the resources of a kind."""
     return "/v1/" + "/".join(KINDS[kind].path)
 
 
 def get_service(node: ApiNode, kind: str) -> Any:
-    """Return the node's service for a kind of resource."""
     return _SERVICE_GETTERS[kind](node)
 
 

@@ -110,7 +110,6 @@ class Route:
 
     @cached_property
     def is_read(self) -> bool:
-        """Whether the route only reads."""
         return self.method == "GET" or self.is_query
 
     @cached_property
@@ -121,12 +120,10 @@ class Route:
     # The schemas are built on first use, so that they do not delay the start of a node.
     @cached_property
     def body(self) -> JsonSchema:
-        """The JSON schema of the request body."""
         return to_json_schema(self.takes)
 
     @property
     def response(self) -> JsonSchema:
-        """The JSON schema of the response body."""
         return to_json_schema(self.returns)
 
     @cached_property
@@ -140,7 +137,6 @@ class Route:
 
     @property
     def takes_body(self) -> bool:
-        """Whether requests to this route have a JSON body."""
         return self.method in ("PUT", "POST")
 
     @property

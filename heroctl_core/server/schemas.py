@@ -44,7 +44,6 @@ class Schema:
 
     @cached_property
     def json(self) -> JsonSchema:
-        """The JSON schema of the type."""
         return {**to_json_schema(self._base), **self._keywords}
 
     def __or__(self, other: object) -> Schema:
@@ -124,7 +123,6 @@ def _convert_typed_dict(declared: Any) -> JsonSchema:
 
 
 def any_of(*alternatives: object) -> Schema:
-    """Return the type of a value that has one of several types."""
     # The schemas are built on first use, so that they do not delay the start of a node.
     return Schema(lambda: Schema(anyOf=[*map(to_json_schema, alternatives)]))
 

@@ -359,7 +359,6 @@ def _hide_warnings_unless_permitted(
 
 
 def find_leader_name(raft: RaftStatus) -> str | None:
-    """Return the name of the leader, or None if no leader is known."""
     return next((m.name for m in raft.members if m.member_id == raft.leader_id), None)
 
 

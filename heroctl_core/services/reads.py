@@ -65,7 +65,6 @@ responds: retry, or use a stale read."""
 
 
 def append_to_docstring(text: str, function: F) -> F:
-    """Append `text` to the docstring of `function`, and return the function."""
     function.__doc__ = f"{inspect.cleandoc(function.__doc__ or '')}\n\n{text}"
     return function
 

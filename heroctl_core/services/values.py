@@ -29,7 +29,6 @@ ENCODED_FIELDS: Final[dict[type, dict[str, bool]]] = {
 
 
 def invalid_input(message: str) -> CommandRejected:
-    """Return the CommandRejected error for invalid input."""
     return CommandRejected("invalid", message)
 
 

@@ -119,7 +119,6 @@ class SectionEntry:
 
     @property
     def is_extension(self) -> bool:
-        """Whether the section belongs to an extension."""
         return is_extension(self.name)
 
 

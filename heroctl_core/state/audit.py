@@ -68,7 +68,6 @@ class AuditNames:
 
     @staticmethod
     def from_record(record: Record) -> AuditNames:
-        """Return the names that an audit record stores."""
         return AuditNames(*record[8:])
 
     def append_to(self, source: str) -> str:
@@ -355,7 +354,6 @@ class AuditTrail:
         return sha256(last + _encode_records(covered)).digest() if covered else last
 
     def iter_newest_first(self) -> Iterator[Record]:
-        """Yield every record, newest first."""
         yield from reversed(self.pending)
         for block in reversed(self.blocks):
             yield from reversed(_decode_records(block))

@@ -86,12 +86,10 @@ def decode_head(row: bytes | None) -> Head | None:
 
 
 def read_head(rows: TableView | None) -> Head | None:
-    """Return the head of the copy in a table, or None if it has no copy."""
     return None if rows is None else decode_head(rows.get(HEAD))
 
 
 def is_copy_key(key: str) -> bool:
-    """Check whether a key is one of those that store a copy."""
     return key in (HEAD, WRITER, OUTDATED) or key.startswith(_CHUNK_PREFIX)
 
 
@@ -102,7 +100,6 @@ def iter_chunks(data: bytes | memoryview) -> Iterator[memoryview]:
 
 
 def list_chunk_keys(data: bytes | memoryview) -> tuple[str, ...]:
-    """Return the keys of the chunks of `data`, in order."""
     return tuple(map(_name_chunk, iter_chunks(data)))
 
 

@@ -13,7 +13,6 @@ _KEY_ID: Final = slice(1, 9)  # the position of the key id in a sealed value: se
 
 
 def read_data_key_id(sealed: bytes) -> bytes:
-    """Return the id of the data key that encrypted a secret's value."""
     return sealed[_KEY_ID]
 
 

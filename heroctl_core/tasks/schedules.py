@@ -38,7 +38,6 @@ class IntervalSchedule:
         return (time_ms // interval_ms + 1) * interval_ms
 
     def describe(self) -> str:
-        """Describe the schedule in English."""
         return f"every {self.interval_s} s"
 
 
@@ -59,7 +58,6 @@ class OneTimeSchedule:
         return self.due_ms if self.due_ms > time_ms else None
 
     def describe(self) -> str:
-        """Describe the schedule in English."""
         return f"once at {format_timestamp(self.due_ms)}"
 
 

@@ -90,7 +90,6 @@ class JobPage:
 
 
 def load_job_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
-    """Load the detail page of the job named in the request."""
     history = cluster.jobs.get_history(request.name)["items"]
     allowed_writers = fetch_permitted_writers(cluster, "job", request.name)
     return ConsolePage(
@@ -102,7 +101,6 @@ def load_job_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
 
 
 def revert_job(client: Client, request: PageRequest) -> str:
-    """Revert the job to the version selected in the form."""
     return revert_to_version(client.jobs, request)
 
 

@@ -131,7 +131,6 @@ def _fetch_list_page_if_permitted(
 
 
 def build_lock_cells(lock: LockJson) -> tuple[Cell, ...]:
-    """Return the table cells for a lock."""
     return (
         Cell(lock["name"], href=build_detail_url("locks", lock["name"])),
         Cell(at=lock["meta"]["created_at"]),
@@ -141,7 +140,6 @@ def build_lock_cells(lock: LockJson) -> tuple[Cell, ...]:
 
 
 def build_task_cells(task: TaskJson, status: StatusJson) -> tuple[Cell, ...]:
-    """Return the table cells for a scheduled task."""
     last = next(iter(task["runs"]), None)
     schedule = describe_cron(task["cron"], task["zone"])
     return (
@@ -154,7 +152,6 @@ def build_task_cells(task: TaskJson, status: StatusJson) -> tuple[Cell, ...]:
 
 
 def build_run_state_cell(run: TaskRunJson) -> Cell:
-    """Return the cell that shows the state of a task's run."""
     return Cell(state=StatusBadge(_TONES.get(run["state"], "none"), run["state"]))
 
 

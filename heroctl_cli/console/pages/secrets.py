@@ -40,14 +40,12 @@ class SecretPage:
 
 
 def load_secrets_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
-    """Load the requested page of secrets."""
     result = fetch_list_page(cluster, request, cluster.secrets)
     model = build_secret_list(result, cluster.status["rows"]["secrets"], request.query.get("q", ""))
     return ConsolePage("Secrets", "list.html", model, watch="secrets/")
 
 
 def load_secret_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
-    """Load the detail page of the secret named in the request."""
     history = cluster.secrets.get_history(request.name)["items"]
     metadata = history[0]["metadata"]
     allowed_writers = fetch_permitted_writers(cluster, "secret", request.name)
@@ -56,7 +54,6 @@ def load_secret_page(cluster: ClusterApi, request: PageRequest) -> ConsolePage:
 
 
 def revert_secret(client: Client, request: PageRequest) -> str:
-    """Revert the secret to the version selected in the form."""
     return revert_to_version(client.secrets, request)
 
 
@@ -80,7 +77,6 @@ def build_secret_list(result: DocumentPage[SecretJson], total: int, search: str)
 
 
 def build_secret_cells(secret: SecretJson) -> tuple[Cell, ...]:
-    """Return the table cells for a secret."""
     return (
         Cell(secret["name"], href=build_detail_url("secrets", secret["name"])),
         Cell(str(secret["meta"]["version"])),

@@ -76,7 +76,6 @@ class RecoveryPoint:
         return f"at most {duration}" if self.at_most else duration
 
     def to_json(self) -> RecoveryPointJson:
-        """Serialize the recovery point for the API."""
         return {
             "seconds": self.seconds,
             "offsite": self.is_offsite,

@@ -100,7 +100,6 @@ class Gap:
     until: int
 
     def describe(self) -> str:
-        """Describe the gap in one sentence for an operator."""
         if self.after is None:
             return f"no snapshot precedes the changes after revision {self.until}"
         return f"changes are missing from revision {self.after + 1} to {self.until}"

@@ -52,7 +52,6 @@ class Judgement:
 
 
 def parse_expectation(body: ExpectedContentsJson) -> ExpectedContents:
-    """Parse an expectation from the API."""
     findings = tuple(map(parse_finding, body["findings"]))
     return build_dataclass(ExpectedContents, {**body, "findings": findings})
 

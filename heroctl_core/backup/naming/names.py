@@ -134,7 +134,6 @@ def build_move_marker_name(
 
 
 def parse_move_marker(name: str) -> ArchiveName | None:
-    """Parse the name of a move marker, or return None if it is not one."""
     if not name.endswith(_MOVE_MARKER_SUFFIX):
         return None
     return parse_archive_name(name.removesuffix(_MOVE_MARKER_SUFFIX) + _NO_DIGEST_SUFFIX)
@@ -207,7 +206,6 @@ class SkipMarker:
 
 
 def parse_skip_marker(name: str) -> SkipMarker | None:
-    """Parse the name of a skip marker, or return None if it is not one."""
     match = _SKIP_MARKER_NAME.fullmatch(name)
     if match is None:
         return None

@@ -305,7 +305,6 @@ def filter_requested_points(
 
 
 def has_snapshot_before_target(timeline: Timeline, query: StateQuery) -> bool:
-    """Return whether the timeline has a snapshot at or before the target."""
     return any(map(query.includes, timeline.snapshots))
 
 

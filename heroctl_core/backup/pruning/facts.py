@@ -68,12 +68,10 @@ class RetentionRecords:
 
     @property
     def is_local(self) -> bool:
-        """Whether the location is a node's own backup directory."""
         return self.location.startswith(LOCAL_PREFIX)
 
     @property
     def last_run(self) -> Run | None:
-        """The cluster's newest backup run."""
         return next(iter(self.runs), None)
 
     @property

@@ -14,7 +14,6 @@ def refuse_in_rehearsal(replicator: Replicator) -> None:
 
 
 def build_rehearsal_error() -> RecoveryError:
-    """Return the refusal of a rehearsal to change a destination."""
     return RecoveryError(
         "this cluster is a rehearsal: it never writes to a destination or sends alerts",
         hint="run this on the real cluster; for a real recovery, restore into an empty data "

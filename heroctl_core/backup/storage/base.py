@@ -26,7 +26,6 @@ def no_progress(_bytes: int) -> None:
 
 
 def is_object_name(name: str) -> bool:
-    """Check whether `name` is a valid object name at every type of destination."""
     try:
         size_bytes = len(name.encode())
     except UnicodeEncodeError:  # The file name is not valid UTF-8.

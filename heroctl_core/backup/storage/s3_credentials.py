@@ -62,7 +62,6 @@ class StandardCredentials:
         self.region = region if is_role and not has_mfa else None  # None suits every region.
 
     def load_credentials(self) -> Any:
-        """Return botocore's credentials, or None if there are none."""
         return self._credentials
 
     def _fetch_or_raise(self) -> object:

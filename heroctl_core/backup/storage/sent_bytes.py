@@ -9,10 +9,8 @@ _SENT_BYTES: Final = Counter[str]()  # A lost update is harmless, because only a
 
 
 def record_sent_bytes(destination: str, size_bytes: int) -> None:
-    """Count bytes that this process has sent to a destination."""
     _SENT_BYTES[destination] += size_bytes
 
 
 def count_sent_bytes(destination: str) -> int:
-    """Return the bytes that this process has sent to a destination."""
     return _SENT_BYTES[destination]

@@ -24,7 +24,6 @@ def register(function: Callable[[], None]) -> None:
 
 
 def unregister(function: Callable[[], None]) -> None:
-    """Forget `function`, if it is registered."""
     _functions.pop(function, None)
 
 

@@ -42,7 +42,6 @@ class _ExtraField(NamedTuple):
 
 
 def build_unknown_field_error(kind: type, name: object) -> UnknownName:
-    """Return the error for a field that is unknown in a value of the class `kind`."""
     return UnknownName(f"unknown field {quote(name)} in {kind.__name__}")
 
 

@@ -232,7 +232,6 @@ class AutomaticRecovery:
         return call_on_engine(self._runtime, survey_on_engine)
 
     def read_destinations(self) -> Sequence[DestinationReading]:
-        """Read every destination."""
         cluster = self._get_config().cluster.name
         with cancellation_scope(self._raise_if_needless):
             readings = destinations.read_destinations(self._locations, cluster, self._keys.all_keys)

@@ -38,7 +38,6 @@ if TYPE_CHECKING:
 
 
 def is_sole_node(runtime: Runtime) -> bool:
-    """Return whether a node has no peers and no other member."""
     return not runtime.generations.settings.peers and len(runtime.status().members) <= 1
 
 
@@ -91,7 +90,6 @@ class SigningMember:
         return self._keys.all_keys
 
     def is_sole(self) -> bool:
-        """Return whether the node has no peers and no other member."""
         return is_sole_node(self._runtime)
 
     def give_way(self, timeline: str) -> bool:

@@ -126,7 +126,6 @@ class NodeKeys:
         self._by_id = {key.key_id: key for key in expand_keys([*backup, *former, secrets])}
 
     def get(self, key_id: str) -> BackupKey:
-        """Return one of the node's keys."""
         return self._by_id[key_id]
 
     def get_latest_state(self) -> KeyState:

@@ -88,7 +88,6 @@ class NodeSupervisor:
             raise NodeFault(message, hint=f"see {self._directory.log_file}")
 
     def start(self) -> None:
-        """Start supervising in the background."""
         register_fork_cleanup(self)
         # Thread.start would wait. Under gevent, that lets other greenlets run in a child that was
         # forked only to execute a program.

@@ -71,11 +71,9 @@ class ContainerEngine:
             raise DriverError(f"{action}: {error.strerror}") from error
 
     def list_volumes(self) -> list[str]:
-        """Return the names of all volumes."""
         return self.run("volume", "ls", "--quiet").split()
 
     def list_image_volumes(self, image: str) -> set[str]:
-        """Return the paths at which an image declares a volume."""
         output = self.run("image", "inspect", image)
         try:
             (document,) = json.loads(output)

@@ -20,7 +20,6 @@ class OrphanedVolumes:
         self._engine = engine
 
     def list_jobs(self) -> set[str]:
-        """Return the jobs that have orphaned volumes."""
         return {path.name.partition("@")[0] for path in self._directory.glob("*@*")}
 
     def add(self, job: str, volumes: Collection[str]) -> None:

@@ -37,7 +37,6 @@ class Broadcasts:
         return min(self._notify_all_at_s, self._ask_all_at_s)
 
     def record_append(self, now_s: float) -> None:
-        """Record that the leader has appended an entry with commands."""
         self._is_burst = now_s - self._committed_s < BURST_GAP_S
 
     def record_forwarder(self, member_id: str) -> None:

@@ -76,5 +76,4 @@ def list_markers_of_stopped_node(data_dir: Path) -> dict[str, DataMarker | None]
 
 
 def get_marker_path(data_dir: Path, name: str) -> Path:
-    """Return the path of an extension's marker."""
     return data_dir / HOOKS_DIRECTORY / f"{_PREFIX}{name}"

@@ -146,7 +146,6 @@ class DataDirectory:
 
     @property
     def generation_directory(self) -> Path:
-        """The directory of the current generation."""
         if self.header is None:
             raise NodeFault(f"{self.path} does not contain a generation (a cluster's Raft data)")
         return self.generations / self.header.directory_name

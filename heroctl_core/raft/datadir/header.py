@@ -58,7 +58,6 @@ class Header:
 
     @property
     def directory_name(self) -> str:
-        """The name of the generation's directory."""
         return f"{self.generation}-{self.restore_id}"
 
     @property

@@ -91,7 +91,6 @@ class StateTime:
         self.last_current_sample: TimeSample | None = None
 
     def record_applied_entry(self, term: int, time_ms: int, monotonic_s: float) -> None:
-        """Record that an entry with this term and timestamp was applied."""
         self._last_applied = (term, TimeSample(time_ms, monotonic_s))
 
     def record_up_to_date(self, term: int) -> None:
@@ -177,12 +176,10 @@ class Clocks:
         return EntryClock.from_last_known(self.state.last_current_sample)
 
     def record_member_time(self, member_id: str, time_ms: int) -> None:
-        """Record the wall-clock time that a member reported."""
         ahead_ms = time_ms - int(self._node.clock.monotonic_s() * 1000)
         self._offsets_ms = {**self._offsets_ms, member_id: ahead_ms}
 
     def send_local_time(self, member_id: str) -> None:
-        """Send this node's wall-clock time to a member."""
         self._node.send(member_id, [frame_types.CLOCK, self._node.clock.time_ms()])
 
     def run_periodic_work(self, now: float) -> None:

@@ -61,7 +61,6 @@ class DivergenceDetector:
             node.core.append(bytes([CHECK]))
 
     def record_own_fingerprints(self, index: int) -> None:
-        """Record the state's fingerprints at the check entry with this index."""
         node = self._node
         machine = node.machine
         values = {_REVISION: machine.revision, **machine.fingerprints()}
@@ -83,7 +82,6 @@ class DivergenceDetector:
     def record_member_fingerprints(
         self, sender: str, index: int, fingerprints: Fingerprints
     ) -> None:
-        """Record the fingerprints that a member reported for a log index."""
         if sender in self._node.configuration.members:
             self._reports[sender] = (index, fingerprints)
 

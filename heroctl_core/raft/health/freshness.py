@@ -42,7 +42,6 @@ class Freshness:
         return 0 if self.pending_notice is None else self.pending_notice.commit_index
 
     def record_leader_commit(self, term: int, commit_index: int, now_s: float) -> None:
-        """Record that the leader of `term` reported `commit_index`."""
         # Track one at a time: under load, the latest commit index is always ahead.
         if self.pending_notice is None:
             self.pending_notice = _CommitNotice(term, commit_index, now_s)
@@ -59,7 +58,6 @@ class Freshness:
             self.pending_notice = None
 
     def record_leader_up_to_date(self, now_s: float) -> None:
-        """Record that this node is an up-to-date leader with a quorum."""
         self.current_at_s = now_s
 
 

@@ -82,7 +82,6 @@ class Disk:
             self._delete_error = error
 
     def wait_for_deletion(self) -> None:
-        """Wait for the background deletion to finish."""
         if self._delete_thread is not None and self._delete_thread.is_alive():
             self._delete_thread.join()
 

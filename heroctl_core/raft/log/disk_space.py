@@ -31,7 +31,6 @@ class DiskSpaceMonitor:
         self.shortage: LogFull | None = None  # The log's error, until space is available again.
 
     def record_disk_full(self, error: LogFull, now_s: float) -> None:
-        """Record that the log ran out of disk space."""
         self.shortage = error
         self._next_check_s = now_s + _CHECK_EVERY_S
 

@@ -36,7 +36,6 @@ _REGULAR_PREFIX: Final = bytes([REGULAR])
 
 
 def get_kind(data: bytes) -> int:
-    """Return the kind of an entry's data, which must not be empty."""
     return data[0]
 
 

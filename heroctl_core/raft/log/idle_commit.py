@@ -25,7 +25,6 @@ class IdleCommitWriter:
         self._due_s = -math.inf
 
     def record_sync(self, sync_s: float, now_s: float) -> None:
-        """Record that the log has just been synced, which took `sync_s`."""
         # On a slow disk, the extra sync would cause an election, whose entry would need another.
         self._due_s = math.inf if sync_s > self._sync_max_s else now_s + _IDLE_AFTER_S
 

@@ -180,7 +180,6 @@ def decode(data: bytes) -> Configuration:
 
 
 def is_configuration(data: bytes) -> bool:
-    """Check whether `data` is a valid encoded configuration."""
     try:
         decode(data)
     except ValueError:
@@ -285,11 +284,9 @@ class ConfigurationLog:
         return index
 
     def get_at_index(self, index: int) -> Configuration:
-        """Return the configuration in effect at log index `index`."""
         return [c for at, c in self._entries if at <= index][-1]
 
     def record_append(self, index: int, data: bytes) -> None:
-        """Record a membership entry that was appended at `index`."""
         self.newest = decode(data)
         self._entries.append((index, self.newest))
 

@@ -63,7 +63,6 @@ class Reachability:
         self.warnings: tuple[str, ...] = ()
 
     def restart_grace_period(self, now_s: float) -> None:
-        """Restart the grace period in which peers are expected to connect."""
         self._reached_s = now_s
 
     # -- Transport events
@@ -101,7 +100,6 @@ class Reachability:
                 self.reaches_itself = True
 
     def on_incoming_opened(self, member_id: str) -> None:
-        """Record that a peer has connected to this node."""
         self._incoming.add(member_id)
 
     def on_incoming_closed(self, member_id: str) -> None:

@@ -70,7 +70,6 @@ class Greeting:
     oldest_protocol: int = OLDEST_PROTOCOL
 
     def to_frame(self) -> list[object]:
-        """Return the greeting as a wire frame."""
         value = {name: getattr(self, name) for name in self.__dataclass_fields__}
         return [frame_types.GREETING, value]
 
@@ -145,7 +144,6 @@ class PeerHandshake:
         return self._certificate.key_id if self._certificate else None
 
     def build_greeting_frame(self) -> list[object]:
-        """Return this node's greeting frame."""
         local = self._get_local_hello()
         return Greeting(
             local.cluster_name,

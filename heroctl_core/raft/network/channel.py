@@ -166,7 +166,6 @@ class PeerChannel:
 
     @property
     def has_remote_name(self) -> bool:
-        """Whether the other end has sent its name."""
         return self.handshake is not None and bool(self.handshake.name)
 
     def bind_to_peer(self, remote: Hello) -> None:
@@ -182,7 +181,6 @@ class PeerChannel:
             self._cipher = FrameCipher(key, dialed=self.address is not None)
 
     def close(self) -> None:
-        """Close the connection."""
         self.is_open = False
         self.stream.close()
 

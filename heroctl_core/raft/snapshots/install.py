@@ -209,7 +209,6 @@ class DumpSender:
             transfer.last_s = self._clock.monotonic_s()
 
     def stop(self) -> None:
-        """Abort all snapshot transfers."""
         for transfer in self._transfers.values():
             transfer.source.close()
         self._transfers.clear()

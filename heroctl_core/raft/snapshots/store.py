@@ -193,7 +193,6 @@ class DiskDumpStore:
 
     @property
     def is_writing(self) -> bool:
-        """Whether a snapshot is being written."""
         return self._writing is not None
 
     def start_write(

@@ -106,7 +106,6 @@ class DataDirTarget:
 
     @property
     def spool(self) -> Path:
-        """The directory for temporary files."""
         return self._data_dir.spool
 
     @property
@@ -116,7 +115,6 @@ class DataDirTarget:
 
     @property
     def reports(self) -> Path:
-        """The directory for restore reports."""
         return self._data_dir.reports
 
     def get_wrapping_key(self) -> BackupKey:

@@ -94,7 +94,6 @@ def read_content(
 
 
 def drop_sections(content: ArchiveContent, sections: Collection[str]) -> ArchiveContent:
-    """Return a copy of `content` without the rows of `sections`."""
     view = content.view
     empty = load_view((), 0).tables
     kept = {kind: table for kind, table in view.tables.items() if kind not in sections}

@@ -36,7 +36,6 @@ def _is_embedded(archive: ArchiveFacts, target_facts: TargetFacts, options: Rest
 def get_start_stop_instructions(
     archive: ArchiveFacts, target_facts: TargetFacts, options: RestoreOptions
 ) -> tuple[str, str]:
-    """Return the instructions for starting and for stopping a node of this cluster."""
     if _is_embedded(archive, target_facts, options):
         return START_SERVICE, STOP_SERVICE
     return START_INSTRUCTIONS[options.has_unit], STOP_INSTRUCTIONS[options.has_unit]

@@ -47,7 +47,6 @@ class RestorableRange:
     keys: tuple[tuple[str, ...], ...]
 
     def to_json(self) -> RangeJson:
-        """Return the range as the API shows it."""
         return {
             "first_revision": self.first_revision,
             "last_revision": self.last_revision,
@@ -106,7 +105,6 @@ class TimelineReport:
     warnings: tuple[str, ...]
 
     def to_json(self) -> TimelineReportJson:
-        """Return the report as the API shows it."""
         return {
             "timelines": [timeline.to_json() for timeline in self.timelines],
             "conflict": self.conflict,

@@ -89,7 +89,6 @@ class FairQueue:
 
     @property
     def has_backlog(self) -> bool:
-        """Whether any job is waiting."""
         return bool(self._backlogs)
 
     def submit(self, caller: str, job: Job) -> None:

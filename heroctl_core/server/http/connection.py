@@ -179,7 +179,6 @@ class ApiConnection(asyncio.BufferedProtocol):
         self._dispatch_next_request()
 
     def on_body_complete(self, request: IncomingRequest) -> None:
-        """Handle the end of a request's body."""
         if request.is_answered:
             request.is_complete = True
             self.finish_request(request)
@@ -356,7 +355,6 @@ class ApiConnectionManager:
         self._by_caller[caller][connection] = None
 
     def remove_connection(self, connection: ApiConnection) -> None:
-        """Unregister a closed connection."""
         self.open.discard(connection)
         self._detach_from_caller(connection)
         self.remove_long_request(connection)

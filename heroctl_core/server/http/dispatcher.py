@@ -156,7 +156,6 @@ class RequestDispatcher:
         self._run_request_step(exchange, partial(self._route_request, exchange))
 
     def set_limits(self, limit: Limits) -> None:
-        """Apply new limits to all subsequent requests."""
         self._max_body_bytes = limit.api_body_bytes
         self._authenticator.set_limits(limit)
         self._pool.resize(limit.api_threads)

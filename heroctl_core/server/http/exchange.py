@@ -42,7 +42,6 @@ class NodeStateHeaders:
         return time.monotonic() - self._node._state_reader.get_age_s()
 
     def build_headers(self) -> dict[str, str]:
-        """Return a new dict of headers."""
         self._refresh_node_status()
         return {"X-Heroctl-Revision": str(self._node.revision), **self._headers}
 

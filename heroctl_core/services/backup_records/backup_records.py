@@ -319,7 +319,6 @@ class RestoreTest:
 
     @staticmethod
     def name_of(started_ms: int) -> str:
-        """Return the name of the restore test that started at `started_ms`."""
         return f"{started_ms:015d}"
 
 
@@ -386,7 +385,6 @@ def parse_prune_result(record: Mapping[str, Any]) -> Pruned:
 
 
 def parse_retention_hold(record: Mapping[str, Any]) -> RetentionHold:
-    """Parse a stored retention hold, as written by `to_json`."""
     policy = None if record["policy"] is None else RetentionPolicy.parse(record["policy"])
     ended_at = tuple(record["ended_at"])
     return build_dataclass(RetentionHold, {**record, "policy": policy, "ended_at": ended_at})

@@ -70,7 +70,6 @@ class Record(Generic[T]):
         return build_dataclass(self.kind, stored)
 
     def encode(self, value: T) -> bytes:
-        """Return the bytes that are stored for `value`."""
         return pack_canonical(to_json(value))
 
     def read(self, table: RecordTable) -> T | None:

@@ -40,7 +40,6 @@ def remove_mark(copy: Copy) -> Copy:
 
 
 def has_upload_error(copy: Copy) -> bool:
-    """Check whether the last attempt to upload a copy failed."""
     return copy.error is not None and not is_marked(copy)
 
 

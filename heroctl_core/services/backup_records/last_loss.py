@@ -9,7 +9,6 @@ from .record_types import RestoreOrigin
 
 
 def is_automatic_recovery(origin: RestoreOrigin | None) -> bool:
-    """Check whether the recorded restore was an automatic recovery."""
     return origin is not None and "intact_epoch" in origin
 
 

@@ -240,7 +240,6 @@ class CallQueue:
 
     @property
     def has_pending_calls(self) -> bool:
-        """Whether any write is queued."""
         return bool(self._queue)
 
     def fail_expired(self) -> None:

@@ -211,7 +211,6 @@ class SqliteFile:
     # -- Identifying
 
     def read_id(self) -> int:
-        """Return the application id."""
         with self._explain_errors("read"), self._open() as db:
             return int(query(db, "pragma application_id"))
 
@@ -262,7 +261,6 @@ class SqliteFile:
         return [(file.st_ino, file.st_size, file.st_mtime_ns) for file in files]
 
     def read_inode(self) -> tuple[int, int]:
-        """Return the device and the inode."""
         with self._explain_errors("read"):
             status = self.path.stat()
         return status.st_dev, status.st_ino
@@ -310,7 +308,6 @@ class SqliteFile:
 
 
 def get_id(data: bytes | memoryview) -> int:
-    """Return the application id in the bytes of a database."""
     return int.from_bytes(data[_ID], signed=True)
 
 

@@ -102,7 +102,6 @@ def query(db: sqlite3.Connection, sql: str) -> Any:
 
 
 def get_page_bytes(db: sqlite3.Connection) -> int:
-    """Return the size of a page."""
     return int(query(db, "pragma page_size"))
 
 
