@@ -34,7 +34,6 @@ class Condition:
 
     Attributes:
         words: What every command and page calls it.
-        severity: How serious it is.
         meaning: What it means for the operator, if the words do not say so.
         advice: The next step, if there is one.
         alert: The alert whose more specific advice applies while it is active.

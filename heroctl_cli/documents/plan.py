@@ -35,9 +35,6 @@ class PlanStep:
     """The planned action for one resource.
 
     Attributes:
-        action: What to do with the resource.
-        kind: The resource's kind.
-        name: The resource's name.
         expect: The revision seen when planning: 0 if the resource did not exist, and None if it
             could not be read. The row of an extension has a digest instead of a revision.
         document: The document to write, if any.

@@ -50,8 +50,6 @@ class BackupFacts:
         uncopied_key: The id of a key that may exist only on the nodes.
         former_destinations: The destinations that still need a move marker, by URL id.
         key_problem: Why this node cannot encrypt with the cluster's current key.
-        runs: The recorded backup runs.
-        archives: The recorded snapshots.
         lag_s: The continuous backup lag of each destination.
         collision: A stored state that the cluster does not have, which stops all backups.
         damage: The findings at each destination that no repair or newer snapshot has answered.

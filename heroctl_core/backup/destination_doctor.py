@@ -84,11 +84,7 @@ class Finding:
     _fault: _BucketFault | None = field(default=None, kw_only=True, repr=False, compare=False)
 
     def to_json(self) -> DiagnosisJson:
-        """Serialize the finding for the API and the command line.
-
-        Returns:
-            The attributes by name.
-        """
+        """Serialize the finding for the API and the command line."""
         return {
             "level": self.level.value,
             "subject": self.subject,

@@ -51,7 +51,6 @@ class Route:
     """One method and path of the API, as `declaration.operation` builds it.
 
     Attributes:
-        method: The HTTP method.
         path: The path, which may end with a `{name}` or `{name:.+}` parameter.
         handler: Returns the reply, a future for it, or a command to propose for the actor.
         id: The operation id, which becomes a method name in generated clients.

@@ -54,11 +54,7 @@ class TlsStatus:
     warnings: tuple[str, ...] = ()
 
     def to_json(self) -> TlsJson:
-        """Return the expiry times in the form that the API uses.
-
-        Returns:
-            A JSON object with both expiry times in RFC 3339 format.
-        """
+        """Return the expiry times in the form that the API uses."""
         return {
             "certificate_expires": rfc3339(self.node_expires_ms),
             "authority_expires": rfc3339(self.authority_expires_ms),

@@ -37,7 +37,6 @@ class ApiCall(NamedTuple):
 
     Attributes:
         names: The path parameters.
-        query: The query parameters.
         body: The decoded JSON body.
         request_id: The id derived from the Idempotency-Key header.
         expect: The revision that If-Match or If-None-Match requires.

@@ -148,9 +148,6 @@ class Manifest:
     def records(self, section: str) -> int:
         """Return the number of records in a section.
 
-        Args:
-            section: The name of the section, such as "jobs".
-
         Returns:
             The record count, or 0 if the archive has no such section.
         """

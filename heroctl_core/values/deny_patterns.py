@@ -46,12 +46,7 @@ _FOREIGN_CHARACTERS: Final = {
 
 
 def list_pattern_warnings(policy: str, rules: Iterable[Mapping[str, object]]) -> list[str]:
-    """Return a warning for each deny rule of a valid policy that probably protects nothing.
-
-    Args:
-        policy: The name of the policy.
-        rules: Its rules, as they appear in its document.
-    """
+    """Return a warning for each deny rule of a valid policy that probably protects nothing."""
     warnings = []
     for number, rule in enumerate(rules, 1):
         resource = str(rule["resource"])

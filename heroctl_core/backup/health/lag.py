@@ -30,7 +30,6 @@ class DestinationLag:
     Other nodes use a record that is up to a minute old, so they know only an upper bound.
 
     Attributes:
-        destination: The name of the destination.
         waiting_since_ms: The time of the oldest change that it is missing, or None if it has all.
         sent_revision: The newest revision that can be restored from it. This is 0 while it has no
             snapshot of this generation, in which case every change counts as missing.

@@ -125,7 +125,6 @@ class SignDestination:
     """One destination of the sign. Only one thread at a time may call `store`.
 
     Attributes:
-        name: The name of the destination.
         is_offsite: Whether the destination survives the loss of the nodes' site.
         is_readable: Whether the last attempt could read the sign.
         is_locked: Whether the last failure looks like a bucket lock: the sign could be read, but

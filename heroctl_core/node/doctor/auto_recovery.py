@@ -47,7 +47,6 @@ class RecoveryContext:
         wait: Why the node has not finished its own recovery, or is contested.
         sign_warnings: The current problems with its sign of life.
         uploaded: The last revision that each destination has acknowledged.
-        spool_dir: The directory for temporary files.
     """
 
     timeline: str | None = None

@@ -27,15 +27,12 @@ class LocalSettings:
     in the data directory then apply. `address` is also None for a standalone node.
 
     Attributes:
-        data_dir: The node's data directory.
         keys: The backup keys. The first one encrypts new archives. During a key change, its
             predecessor does so until the cluster has switched.
         recipients: Public keys whose owners can also decrypt archives.
         wrapping: The key that encrypts the keyring of the secrets: the one in `secrets.key_file` if
             that is set, or else the node's first backup key. If None, `cluster.key` in the data
             directory is used, if it exists.
-        node_name: The name of the node.
-        cluster_name: The name of the cluster.
         address: The advertised Raft address.
         peers: The Raft address of each other node, by name.
         find_ends: Lists the newest stored state of each timeline at the destinations.

@@ -17,7 +17,6 @@ class OutputRequest:
     """A request for output. It never contains any.
 
     Attributes:
-        job: The name of the job.
         machine: The machine that must answer.
         id: A random id that the reader chooses.
         version: A digest, `current` or `previous`. With `masked:` before a digest, the agent
