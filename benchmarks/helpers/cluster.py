@@ -242,6 +242,9 @@ def _render_config(config: Config) -> str:
     tree = to_json_tree(config)
     defaults = to_json_tree(Config())
     defaults["node"] = {}  # In a file, the default name is the host name.
+    for destination in tree["backup"]["storage"]:
+        if not destination["write_only"]:
+            del destination["write_only"]  # The previous release does not know the key.
     changed = {
         block: {
             key: value for key, value in keys.items() if (key, value) not in defaults[block].items()

@@ -191,7 +191,7 @@ def test_every_rule_is_tested() -> None:
 @pytest.mark.long
 def test_seeds_exercise_lock_handovers() -> None:
     stats: Counter[str] = Counter()
-    for run in map(run_once, (*range(70), 88)):
+    for run in map(run_once, (*range(70), 88, 123, 153)):
         stats.update(run.stats)
     least = {"granted": 60, "renewed": 120, "released": 10, "died": 5, "told to try": 15}
     least |= {"restored": 8, "restored online": 15, "suspended": 15, "served in order": 60}
