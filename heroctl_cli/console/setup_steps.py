@@ -98,7 +98,7 @@ def _build_key_step(health: Health, backups: BackupStatusJson) -> SetupStep:
             return SetupStep("A copy of the cluster key is stored elsewhere", text, is_done=True)
     # No alert asks for a copy while backups are off, or are also encrypted for a public key.
     text += " Keep a copy outside the cluster, then confirm it:"
-    return SetupStep(title, text, commands=("heroctl key confirm recovery-kit.txt",))
+    return SetupStep(title, text, commands=("heroctl key confirm",))
 
 
 def _build_destinations_step(

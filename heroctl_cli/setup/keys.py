@@ -161,7 +161,7 @@ def read_external_copy(copy: str) -> BackupKey:
     key = read_backup_key(copy)
     if is_own_key_file(copy, this_machine.resolve_local_machine(None).key_files):
         raise UsageError(
-            f"{copy} is the node's own key file",
+            f"{copy} is the node's own key file or the kit beside it, and would be lost with it",
             hint="give the recovery kit from your vault, or - to paste it",
         )
     return key
