@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from ...backup.inventory.catalog import Location, open_location
 from ...backup.inventory.destination_records import compute_url_id
+from ...base import previous_release
 from ...base.clock import Clock, rfc3339
 from ...base.formatting import format_age
 from ...base.threads.cancellation import cancellation_scope
@@ -388,8 +389,9 @@ def describe_recovery(state: RecoveredState, plan: RestorePlan, *, writes_wait: 
         f"recovered the cluster from {state.name}. The state is of {rfc3339(state.time_ms)}, "
         f"{age} ago, and "
     )
-    if writes_wait:
-        return f"{text}no acknowledged write is lost, unless the old node had writes_wait off"
+    if writes_wait:  # Writes do not wait in the previous release.
+        exception = f"the old node had writes_wait off, or ran {previous_release.NAME} or older"
+        return f"{text}no acknowledged write is lost, unless {exception}"
     text += "any later writes are lost"
     if not plan.revived:
         return text
