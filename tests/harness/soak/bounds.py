@@ -19,7 +19,7 @@ TREND_SLACK: Final = 2
 class Gauge(Enum):
     """A quantity that is measured every day. For nodes, the largest value counts."""
 
-    NODE_MEMORY = "node memory (MB)", 120
+    NODE_MEMORY = "node memory (MB)", 132  # Python 3.14 needs 12 MB more than 3.11.
     NODE_THREADS = "node threads", 120
     NODE_DESCRIPTORS = "node descriptors", 80
     NODE_REPORTS = "node report files", 300  # A node keeps 100 reports in three formats.
