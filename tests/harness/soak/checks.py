@@ -37,8 +37,10 @@ _EXPLAINED_WARNINGS: Final[Mapping[SiteEvent | None, set[str]]] = {
         f"the stored backups cannot be read at {DESTINATION}",
     },
 }
-# The bucket always responds immediately, but an upload that spans a jump takes the whole night.
-_SIGN_ACROSS_JUMP: Final = f"the sign of life cannot be stored at {DESTINATION}: no response within"
+# The bucket always responds immediately, but a request that spans a jump takes the whole night.
+_REQUEST_ACROSS_JUMP: Final = re.compile(
+    f"(sign of life cannot be stored at|checked for a conflict:) {DESTINATION}: no response within"
+)
 _LOGGED_ALERT: Final = re.compile(r" (?:WARNING|ERROR) heroctl\.alerts: (\w+): ")
 
 
@@ -94,7 +96,7 @@ def check_log(process: str, lines: Iterable[str], explained: Collection[str]) ->
     problems = []
     for line in lines:
         alert = _LOGGED_ALERT.search(line)
-        if alert and alert[1] not in explained and _SIGN_ACROSS_JUMP not in line:
+        if alert and alert[1] not in explained and not _REQUEST_ACROSS_JUMP.search(line):
             problems.append(f"{process} raised an alert that no event explains: {line}")
         elif "Traceback (most recent call last)" in line or " CRITICAL " in line:
             problems.append(f"{process} logged an unexpected error: {line}")
