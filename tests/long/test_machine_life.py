@@ -161,7 +161,8 @@ def recover_on_new_machines(site: LifeSite) -> None:
     first = site.nodes[0]
     site.save_file(first, KIT, site.kit)
     command = re.findall(rf"heroctl recover s3://{BUCKET}/.*", site.kit)[0].replace("KIT", KIT)
-    site.type(first, f"sudo {command} --keep-s3-credentials --start")
+    # The backup directory was lost with the site.
+    site.type(first, f"sudo {command} --keep-s3-credentials --allow-older --start")
     join_the_others(site)
     settings = first.must("sudo heroctl setting list")
     assert [name for name in site.written if name not in settings] == []
