@@ -161,10 +161,12 @@ def restore_cluster(site: ShopSite, snapshot: str, version: str, lost: str) -> N
     site.wait_for_output(" ".join(resume), f"no report since the restore from {lost}\n")
     output = site.run(*resume)
     adopt = find_printed_command(output, "job adopt")
+    refusal = site.run("job", "adopt", "worker", "--yes", exit_code=14)
+    assert f"may also run on {lost}" in refusal
+    site.run(*find_printed_command(refusal, "node delete"), "--yes")
     for job in ("web", "worker"):
         assert f"job {job}: still held, because" in output
         site.run(*(job if word == "NAME" else word for word in adopt), "--yes")
-    site.run(*expect_wait(site, "worker", f"may still run on {lost}", "node delete"), "--yes")
     site.run(*expect_wait(site, "web", "proxy edge-2", "ingress forget edge-2"))
     wait_for_jobs(site, "redis", "worker", "web")
     expect_everywhere(site, version)
