@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -120,26 +119,18 @@ def _run_child_process(lock: Lock, command: Sequence[str]) -> int:
 
     On a terminal, the command stays in our process group so that it can read input.
     """
-    from heroctl_core.orchestration.drivers.launcher import signal_descendants
-
     own_process_group = not sys.stdin.isatty()
     forwarded = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     signal_queue = signals.create_signal_queue(signal.SIGCHLD, *forwarded)
     child = under_lock.start_command(lock, command, own_process_group=own_process_group)
-
-    def send_signal_to_child(number: int) -> None:
-        (portable.signal_group if own_process_group else os.kill)(child.pid, number)
-
-    def stop_command(number: int) -> None:
-        if own_process_group or not signal_descendants(os.getpid(), number):
-            send_signal_to_child(number)
+    send = under_lock.build_signal_sender(child, own_process_group=own_process_group)
 
     def wait_and_forward_signal(seconds: float) -> None:
         number = signals.wait_for_signal(signal_queue, seconds)
         if number in forwarded and (own_process_group or number != signal.SIGINT):
-            send_signal_to_child(number)
+            send(number)
 
-    code = under_lock.supervise_command(child, lock, stop_command, wait_and_forward_signal)
+    code = under_lock.supervise_command(child, lock, send, wait_and_forward_signal)
     # While this process is suspended, it can neither renew the lock nor stop the command.
     if not lock.is_held:
         raise LockLost(

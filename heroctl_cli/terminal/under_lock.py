@@ -6,7 +6,10 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from heroctl_core import Lock
@@ -18,6 +21,7 @@ from . import launch, output, signals
 
 _KILL_MARGIN_S: Final = 0.5  # SIGKILL is sent this long before the lease can expire.
 _POLL_INTERVAL_S: Final = 1.0
+_EXIT_POLL_INTERVAL_S: Final = 0.05
 # This program kills a process or process group when the other end of its stdin pipe is closed.
 _GUARD_PROGRAM: Final = "import os, sys; sys.stdin.read(1); os.kill(int(sys.argv[1]), 9)"
 
@@ -37,10 +41,33 @@ def start_command(
     )
 
 
+def build_signal_sender(
+    child: subprocess.Popen[bytes], *, own_process_group: bool
+) -> Callable[[int], bool]:
+    """Return a function that signals the command's processes, and returns whether any is left."""
+    if own_process_group:
+        return partial(portable.signal_group, child.pid)
+    from heroctl_core.orchestration.drivers.launcher import list_descendants
+
+    # A process is no longer a descendant once its parent has exited, so it is remembered.
+    processes = {child.pid}
+
+    def send(number: int) -> bool:
+        due = processes.union(pid for pid, _ in list_descendants(*processes))
+        processes.clear()
+        for pid in due:
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, number)
+                processes.add(pid)
+        return bool(processes)
+
+    return send
+
+
 def supervise_command(
     child: subprocess.Popen[bytes],
     lock: Lock,
-    send: Callable[[int], object],
+    send: Callable[[int], bool],
     wait: Callable[[float], object],
 ) -> int:
     """Wait for the command to exit and return its exit code, stopping it if the lock is lost.
@@ -48,7 +75,7 @@ def supervise_command(
     Args:
         child: The running command.
         lock: The lock that the command runs under.
-        send: Sends a signal to the command.
+        send: The result of `build_signal_sender`.
         wait: Blocks for at most the given number of seconds, and may return early.
 
     Raises:
@@ -69,6 +96,12 @@ def supervise_command(
         next_check_s = remaining_s - (_KILL_MARGIN_S if is_terminating else terminate_margin_s)
         wait(min(_POLL_INTERVAL_S, max(0.01, next_check_s)))
         signals.reap_orphans([child.pid])
+    if is_terminating:  # A shell exits at once, but the programs that it has started may not.
+        deadline_s = lock.until_s - _KILL_MARGIN_S
+        while seconds_since_boot() < deadline_s and send(0):
+            time.sleep(_EXIT_POLL_INTERVAL_S)
+            signals.reap_orphans([])
+        send(signal.SIGKILL)
     if guard is not None:
         guard.kill()
         guard.communicate()

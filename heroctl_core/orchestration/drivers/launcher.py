@@ -64,10 +64,10 @@ def launch(command: list[str], env: dict[str, str], work: str, ids: Credentials 
         os.killpg(0, signal.SIGKILL)  # Without a subreaper, only the group is known.
 
 
-def list_descendants(ancestor: int) -> list[tuple[int, int]]:
-    """Return the process id and process group of each descendant of a process."""
+def list_descendants(*ancestors: int) -> list[tuple[int, int]]:
+    """Return the process id and process group of each descendant of the processes."""
     children = _map_children()
-    descendants = children.pop(ancestor, [])
+    descendants = [child for ancestor in ancestors for child in children.pop(ancestor, ())]
     for pid, _ in descendants:
         descendants.extend(children.pop(pid, ()))
     return descendants
