@@ -72,6 +72,8 @@ def supervise_command(
 ) -> int:
     """Wait for the command to exit and return its exit code, stopping it if the lock is lost.
 
+    Processes that outlive a stopped command may run until the current lease ends, and are killed.
+
     Args:
         child: The running command.
         lock: The lock that the command runs under.
@@ -96,7 +98,7 @@ def supervise_command(
         next_check_s = remaining_s - (_KILL_MARGIN_S if is_terminating else terminate_margin_s)
         wait(min(_POLL_INTERVAL_S, max(0.01, next_check_s)))
         signals.reap_orphans([child.pid])
-    if is_terminating:  # A shell exits at once, but the programs that it has started may not.
+    if is_terminating or code < 0:  # A signal ends a shell at once, but maybe not its children.
         deadline_s = lock.until_s - _KILL_MARGIN_S
         while seconds_since_boot() < deadline_s and send(0):
             time.sleep(_EXIT_POLL_INTERVAL_S)
