@@ -4,7 +4,7 @@ It is bounded by limits.REQUEST_IDS and REQUEST_AGE_MS, and must be able to reje
 it has evicted. `horizon_ms` is the newest evicted timestamp, and a request stamped at or before it
 has expired (Raft thesis, section 6.3). An id stamped ahead of the state's time stays until its own
 timestamp is old. If it is evicted to make room, it moves the horizon no further than the state's
-time, so that one proposer's wrong clock cannot expire the requests of all others.
+time. One proposer's wrong clock thus expires only the requests that are in flight at that moment.
 
 An id and its revision take 24 bytes in one of many short, immutable byte strings, instead of 200
 bytes as objects in a dict. Each of these buckets is oldest first, so the order of all requests
