@@ -103,7 +103,8 @@ def supervise_command(
         while seconds_since_boot() < deadline_s and send(0):
             time.sleep(_EXIT_POLL_INTERVAL_S)
             signals.reap_orphans([])
-        send(signal.SIGKILL)
+        if send(signal.SIGKILL):
+            output.warn("killed the processes that outlived the command")
     if guard is not None:
         guard.kill()
         guard.communicate()
