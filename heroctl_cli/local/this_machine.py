@@ -215,7 +215,7 @@ def resolve_local_machine(
         data_dir = config.node.data_dir if config is not None else DEFAULT_DATA_DIR
     reset_data_directory_modes(data_dir)
     if config is not None:
-        config = add_shared_config(config, data_dir, key_files)
+        config = add_shared_config(config, data_dir, key_files, for_restore=for_restore)
     return LocalMachine(data_dir, key_files, config)
 
 
@@ -262,7 +262,11 @@ def _find_unconfigured_data_dir(data_dir: Path | None, default: Config | None) -
 
 
 def add_shared_config(
-    config: Config, data_dir: Path | None = None, key_files: tuple[Path, ...] = ()
+    config: Config,
+    data_dir: Path | None = None,
+    key_files: tuple[Path, ...] = (),
+    *,
+    for_restore: bool = False,
 ) -> Config:
     """Return `config` completed with the data directory's copy of the shared configuration."""
     if not config.cluster.shared:
@@ -271,7 +275,9 @@ def add_shared_config(
         apply_stored_shared_config,
     )
 
-    return apply_stored_shared_config(config, data_dir, key_files, output.warn)
+    return apply_stored_shared_config(
+        config, data_dir, key_files, output.warn, for_restore=for_restore
+    )
 
 
 def load_readable_keys(key_files: tuple[Path, ...]) -> list[BackupKey]:

@@ -276,7 +276,7 @@ def _describe_stopped_node(config: Config, *, alone: bool) -> LocalSettings:
     from ..offline.settings import LocalSettings
 
     keys = [load_key_file(path) for path in config.backup.encryption_key_file]
-    config = apply_stored_shared_config(config)
+    config = apply_stored_shared_config(config, for_restore=True)
     secrets_key_file = config.secrets.key_file
     return LocalSettings(
         config.node.data_dir,
