@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 # The latest release. A build of a later commit sorts after it and includes the commit hash.
-RELEASE: Final[str] = "0.12.0"
+RELEASE: Final[str] = "0.13.0"
 
 __version__: str
 try:

@@ -11,7 +11,7 @@ import pytest
 
 from heroctl_core.state import compatibility, rules
 from heroctl_core.state.command_kinds import FIELD_COUNTS, KINDS
-from heroctl_core.state.commands import CallExtension, CommitEffects, Transaction, command
+from heroctl_core.state.commands import CommitEffects, Transaction, command
 from heroctl_core.version import RELEASE
 from tests.harness.paths import ROOT, VECTORS
 from tests.harness.releases import LATEST, read_release_schema
@@ -24,10 +24,7 @@ RELEASED_SCHEMA = max(write["schema"] for write in RELEASED.values())
 def test_released_writes_keep_their_version_and_schema() -> None:
     """If this fails for an appended field, list the field in `added_fields` of its command."""
     writes = SCRIPT["describe_release"]()
-    # No release has applied a transaction with a call.
-    calls = (f"operation {CallExtension.kind} ", f"operation {CommitEffects.kind} ")
-    released = {name: write for name, write in RELEASED.items() if not name.startswith(calls)}
-    assert {name: writes.get(name) for name in released} == released
+    assert {name: writes.get(name) for name in RELEASED} == RELEASED
 
 
 def test_writes_that_no_release_knows_need_a_newer_schema() -> None:
